@@ -20,7 +20,7 @@ use rustix::fs::{Access, access};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::state::node::Node;
+use crate::state::member::Member;
 
 pub(crate) use pull::spawn;
 
@@ -110,12 +110,12 @@ pub(crate) async fn own_arch(state: &ClusterState) -> String {
 }
 
 /// Why the bundle that the spec names is not on this host yet; `None` if it is.
-pub(crate) async fn missing(node: &Node) -> Option<String> {
-    let wanted = RequiredBundle::of_state(&node.state())?;
+pub(crate) async fn missing(member: &Member) -> Option<String> {
+    let wanted = RequiredBundle::of_state(&member.cluster.state())?;
     if wanted.manifest().await.is_some() {
         return None;
     }
-    let problem = node.bundle_problem.borrow();
+    let problem = member.views.bundle_problem.borrow();
     Some(problem.as_ref().map_or_else(
         || "it is being fetched from the other hosts".to_owned(),
         |problem| problem.text.clone(),

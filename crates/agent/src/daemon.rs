@@ -72,7 +72,7 @@ async fn run(config: Config, configured: Option<std::net::IpAddr>) -> anyhow::Re
     // Has no effect without systemd.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     let probed = agent.clone();
-    let probe = move || drop(probed.node());
+    let probe = move || drop(probed.member());
     let reset = tokio::select! {
         _ = terminate.recv() => false,
         _ = interrupt.recv() => false,

@@ -32,7 +32,8 @@ use tonic::transport::Channel;
 
 use crate::error::AgentError;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member_record::MemberRecord;
 use crate::time;
 use progress::{Progress, STEP_TIMEOUT, WAITING_EVERY};
 
@@ -49,12 +50,12 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 /// while khad was down, so that no command has reported it yet. A host of this name may have joined and left before.
 fn resumable(
     state: &ClusterState,
-    node: &Node,
+    record: &MemberRecord,
     kind: OperationKind,
     unreported: bool,
 ) -> Option<u64> {
-    let (id, known) = state.operation_of(kind, &node.member.host_name)?;
-    let host = state.host_by_id(node.member.host_id)?;
+    let (id, known) = state.operation_of(kind, &record.host_name)?;
+    let host = state.host_by_id(record.host_id)?;
     // A restore or an import begins its operation before the cluster has a host.
     let since_admission = kind == OperationKind::Init || known.started_at_ms >= host.admitted_at_ms;
     let finished = known.state == OperationState::Done && since_admission;
@@ -66,19 +67,19 @@ fn resumable(
 /// # Errors
 /// The operation could not be journaled.
 async fn own_operation(
-    node: &Node,
+    cluster: &Cluster,
     context: &str,
     actor: &str,
     kind: OperationKind,
 ) -> Result<u64, AgentError> {
-    if let Some(id) = resumable(&node.state(), node, kind, true) {
+    if let Some(id) = resumable(&cluster.state(), &cluster.record, kind, true) {
         return Ok(id);
     }
-    let host_name = node.member.host_name.clone();
-    let id = node
+    let host_name = cluster.record.host_name.clone();
+    let id = cluster
         .propose(actor, Command::StartOperation { kind, host_name })
         .await?;
-    applied(node, context, LOG_TIMEOUT, |state| {
+    applied(cluster, context, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&id)
     })
     .await?;
@@ -91,7 +92,7 @@ async fn own_operation(
 /// # Errors
 /// The leader rejects the request, or there is no leader.
 async fn on_leader<M: Clone, H, T>(
-    node: &Node,
+    cluster: &Cluster,
     context: &str,
     local: impl Fn() -> H,
     message: &M,
@@ -103,10 +104,10 @@ where
 {
     let deadline = khactl_sys::clock::boottime() + LEADER_TIMEOUT;
     loop {
-        let result = match node.leader_address() {
+        let result = match cluster.leader_address() {
             None => local().await,
             Some(leader) => remote(
-                node.peer(leader),
+                cluster.peer(leader),
                 time::within(LEADER_TIMEOUT, message.clone()),
             )
             .await
@@ -182,15 +183,15 @@ fn count_warning(hosts: usize) -> Option<String> {
 /// # Errors
 /// The wait timed out.
 async fn applied(
-    node: &Node,
+    cluster: &Cluster,
     context: &str,
     within: Duration,
     check: impl Fn(&ClusterState) -> bool,
 ) -> Result<(), AgentError> {
     let deadline = khactl_sys::clock::boottime() + within;
-    let mut applied = node.raft.applied();
+    let mut applied = cluster.raft.applied();
     loop {
-        if node.machine.read(|machine| check(machine.state())) {
+        if cluster.replica.read(|machine| check(machine.state())) {
             return Ok(());
         }
         if khactl_sys::clock::boottime() >= deadline {
@@ -214,10 +215,10 @@ async fn applied(
 ///
 /// # Errors
 /// No leader answered in time.
-async fn caught_up(node: &Node, context: &str, within: Duration) -> Result<(), AgentError> {
+async fn caught_up(cluster: &Cluster, context: &str, within: Duration) -> Result<(), AgentError> {
     let deadline = khactl_sys::clock::boottime() + within;
     loop {
-        match node.barrier().await {
+        match cluster.barrier().await {
             Ok(()) => return Ok(()),
             Err(error) if khactl_sys::clock::boottime() >= deadline => {
                 return Err(error.with_context(context));

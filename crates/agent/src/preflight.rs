@@ -75,7 +75,7 @@ pub(crate) async fn findings(agent: &Agent, options: &Options) -> Vec<Finding> {
     let Options {
         spec_yaml, file, ..
     } = options;
-    let state = agent.node().map(|node| node.state());
+    let state = agent.member().map(|member| member.cluster.state());
     let parsed = (!spec_yaml.is_empty()).then(|| parse_spec(spec_yaml, state.as_deref()));
     let (spec, mut all) = match &parsed {
         None => (None, Vec::new()),
@@ -126,8 +126,8 @@ pub(crate) async fn findings(agent: &Agent, options: &Options) -> Vec<Finding> {
 /// Returns the delays that the local khavip has measured, if it takes part in a lease. Otherwise measures them now. `round_trip_us` is
 /// the round trip to a majority, if known.
 async fn delays(agent: &Agent, round_trip_us: Option<u32>) -> Option<scheduling_delay::Measured> {
-    let reported = agent.node().and_then(|node| {
-        let view = node.vip_view.borrow();
+    let reported = agent.member().and_then(|member| {
+        let view = member.views.vip.borrow();
         let vip = view.fact.as_ref()?;
         let delay = Delay::of(vip).filter(|delay| delay.round_trip_us > 0)?;
         Some(scheduling_delay::Measured {
@@ -250,11 +250,11 @@ fn refuse(findings: Vec<Finding>, context: &str) -> Result<(), AgentError> {
 
 async fn check(agent: &Agent, spec: Option<&ValidSpec>, file: &str, ports: Ports) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let member = agent.node().is_some();
+    let is_member = agent.member().is_some();
     findings.extend(host::quick_checks(agent, spec).await);
     findings.push(address(agent));
     findings.extend(disk(agent));
-    if member {
+    if is_member {
         findings.push(passed(
             "ports",
             "this host is a member, so its own components use the ports",

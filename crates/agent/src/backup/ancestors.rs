@@ -13,7 +13,7 @@ use super::contents::Contents;
 use super::create;
 use crate::error::AgentError;
 use crate::pki::issue;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time;
 
 /// The name of the secret.
@@ -30,16 +30,16 @@ pub(super) fn recorded(state: &ClusterState, sealing: &SealingKey) -> Vec<Ancest
 }
 
 /// The recorded timelines, and the current one if etcd answers. Empty if neither is known.
-pub(crate) async fn current(node: &Node) -> Vec<Ancestor> {
-    known(node).await.0
+pub(crate) async fn current(cluster: &Cluster) -> Vec<Ancestor> {
+    known(cluster).await.0
 }
 
 /// Like `current`, but also returns whether etcd responded. If not, the newest timelines may be missing, because 0.2.0 records none.
-pub(crate) async fn known(node: &Node) -> (Vec<Ancestor>, bool) {
-    let position = async { create::etcd(CONTEXT, node).ok()?.position().await.ok() };
+pub(crate) async fn known(cluster: &Cluster) -> (Vec<Ancestor>, bool) {
+    let position = async { create::etcd(CONTEXT, cluster).ok()?.position().await.ok() };
     let position = timeout(ETCD_TIMEOUT, position).await.ok().flatten();
-    let state = node.state();
-    let mut ancestors = recorded(&state, &node.sealing());
+    let state = cluster.state();
+    let mut ancestors = recorded(&state, &cluster.sealing());
     if let Some(position) = &position {
         let timeline = create::timeline(&state, position.cluster_id);
         append(&mut ancestors, timeline, position.revision, time::wall_ms());
@@ -48,22 +48,22 @@ pub(crate) async fn known(node: &Node) -> (Vec<Ancestor>, bool) {
 }
 
 /// Records the current timeline if it is new. A failure is only logged, because a backup must not depend on a leader.
-pub(super) async fn update(node: &Node) {
-    let ancestors = current(node).await;
-    if ancestors != recorded(&node.state(), &node.sealing())
-        && let Err(error) = record(node, &ancestors).await
+pub(super) async fn update(cluster: &Cluster) {
+    let ancestors = current(cluster).await;
+    if ancestors != recorded(&cluster.state(), &cluster.sealing())
+        && let Err(error) = record(cluster, &ancestors).await
     {
         tracing::warn!(refused = %error, "the backups' timeline was not recorded");
     }
 }
 
-async fn record(node: &Node, ancestors: &[Ancestor]) -> Result<(), AgentError> {
-    let member = &node.member;
+async fn record(cluster: &Cluster, ancestors: &[Ancestor]) -> Result<(), AgentError> {
+    let record = &cluster.record;
     let text = encode(ancestors);
-    let secret = issue::seal(&node.sealing(), &member.cluster_id, TIMELINES, &text)?;
-    let actor = format!("host:{}", member.host_name);
-    node.propose(&actor, Command::SetSecret(secret)).await?;
-    node.barrier().await
+    let secret = issue::seal(&cluster.sealing(), &record.cluster_id, TIMELINES, &text)?;
+    let actor = format!("host:{}", record.host_name);
+    cluster.propose(&actor, Command::SetSecret(secret)).await?;
+    cluster.barrier().await
 }
 
 /// The content of the secret for a cluster that is restored from this backup on a clean host.

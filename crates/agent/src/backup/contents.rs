@@ -23,8 +23,8 @@ use crate::config::Config;
 use crate::error::{AgentError, host_error};
 use crate::pki::issue;
 use crate::preflight;
+use crate::state::cluster::Cluster;
 use crate::state::machine::{ClusterMachine, snapshot_of};
-use crate::state::node::Node;
 
 const STATE: &str = "state.json";
 const SEALING_KEY: &str = "sealing.key";
@@ -51,7 +51,7 @@ impl Contents {
     /// The encryption configuration cannot be read: a backup without it would be useless.
     pub(crate) async fn gather(
         context: &str,
-        node: &Node,
+        cluster: &Cluster,
         spec: &ValidSpec,
     ) -> Result<(Self, Vec<String>), AgentError> {
         let (mut files, mut warnings) = (Vec::new(), Vec::new());
@@ -62,13 +62,13 @@ impl Contents {
                 continue;
             }
             // khad writes the files below its own directory from the cluster state.
-            let own = Path::new(&file.path).starts_with(node.config.data("pki"))
+            let own = Path::new(&file.path).starts_with(cluster.config.data("pki"))
                 && !file.is_encryption_config();
             let read = if own {
                 let entry = spec_files::at(spec, file.component, &file.path);
                 let entry = entry.filter(|_| file.can_refer());
                 let content =
-                    entry.and_then(|entry| preflight::spec_files::content(Some(node), entry));
+                    entry.and_then(|entry| preflight::spec_files::content(Some(cluster), entry));
                 Ok(content.unwrap_or_default())
             } else {
                 read(&file).await
@@ -106,8 +106,8 @@ impl Contents {
             }
             warnings.push(text);
         }
-        let state = node.state();
-        let sealing = node.sealing_keys.of(&state);
+        let state = cluster.state();
+        let sealing = cluster.sealing_keys.of(&state);
         Ok((
             Self {
                 state,

@@ -13,7 +13,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::error::AgentError;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 
 const CHUNK_BYTES: u64 = 256 << 10;
 const PATHS_PER_CALL: usize = 1_000;
@@ -29,9 +29,9 @@ pub(super) struct PeerCopies {
 }
 
 impl PeerCopies {
-    pub(super) fn new(node: &Node, host: &Host, target: &str) -> Self {
+    pub(super) fn new(cluster: &Cluster, host: &Host, target: &str) -> Self {
         Self {
-            client: BackupCopiesClient::new(node.peers.dedicated_channel(host.agent_address())),
+            client: BackupCopiesClient::new(cluster.peers.dedicated_channel(host.agent_address())),
             host: host.name.clone(),
             target: target.to_owned(),
         }

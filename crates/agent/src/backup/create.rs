@@ -17,7 +17,8 @@ use super::contents::Contents;
 use super::{backup_error, blocking, managed_spec};
 use crate::error::{AgentError, host_error};
 use crate::pki::issue::LEASE_KEY;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::state::{etcd_client, etcd_hashes};
 use crate::time;
 
@@ -39,14 +40,14 @@ pub(crate) struct CreatedArchive<W> {
 ///
 /// # Errors
 /// This host has no certificate for it yet.
-pub(crate) fn etcd(context: &str, node: &Node) -> Result<EtcdClient, AgentError> {
-    etcd_without(context, node, &BTreeSet::new())
+pub(crate) fn etcd(context: &str, cluster: &Cluster) -> Result<EtcdClient, AgentError> {
+    etcd_without(context, cluster, &BTreeSet::new())
 }
 
 /// The hosts whose etcd data must not be backed up, by this host's last comparison of the members' hashes.
-pub(crate) fn suspects(node: &Node) -> BTreeSet<u64> {
-    let comparison = node.etcd_view.borrow().comparison.clone();
-    let current = comparison.filter(|found| found.is_current(&node.state()));
+pub(crate) fn suspects(member: &Member) -> BTreeSet<u64> {
+    let comparison = member.views.etcd.borrow().comparison.clone();
+    let current = comparison.filter(|found| found.is_current(&member.cluster.state()));
     current.map(|found| found.suspects()).unwrap_or_default()
 }
 
@@ -54,19 +55,19 @@ pub(crate) fn suspects(node: &Node) -> BTreeSet<u64> {
 ///
 /// # Errors
 /// All members are suspect, or this host has no certificate for etcd yet.
-pub(crate) fn trusted_etcd(context: &str, node: &Node) -> Result<EtcdClient, AgentError> {
-    etcd_without(context, node, &suspects(node))
+pub(crate) fn trusted_etcd(context: &str, member: &Member) -> Result<EtcdClient, AgentError> {
+    etcd_without(context, &member.cluster, &suspects(member))
 }
 
 fn etcd_without(
     context: &str,
-    node: &Node,
+    cluster: &Cluster,
     excluded: &BTreeSet<u64>,
 ) -> Result<EtcdClient, AgentError> {
-    let state = node.state();
+    let state = cluster.state();
     let hosts = excluded.iter().filter_map(|id| state.host_by_id(*id));
     let urls: Vec<_> = hosts.map(Host::etcd_client_url).collect();
-    let mut endpoints = etcd_client::voters(&state, node.member.host_id);
+    let mut endpoints = etcd_client::voters(&state, cluster.record.host_id);
     endpoints.retain(|endpoint| !urls.contains(endpoint));
     if endpoints.is_empty() && !excluded.is_empty() {
         let cause = "etcd has a CORRUPT alarm or members with different data, and no majority shows which data is good";
@@ -77,17 +78,17 @@ fn etcd_without(
             NO_MAJORITY_ADVICE,
         ));
     }
-    etcd_client::connect(&node.config, &endpoints, context)
+    etcd_client::connect(&cluster.config, &endpoints, context)
 }
 
 /// Compares the members. Returns a client of those that a snapshot may come from, and a warning if they differ.
-async fn snapshot_source(node: &Node) -> Result<(EtcdClient, Option<String>), AgentError> {
-    let found = etcd_hashes::compare(node).await;
+async fn snapshot_source(member: &Member) -> Result<(EtcdClient, Option<String>), AgentError> {
+    let found = etcd_hashes::compare(member).await;
     let warning = found.differs().then(|| {
         format!(
             "the etcd members have different data ({}), so the backup is taken from the majority; run `khactl repair` for the \
              member that differs",
-            found.describe(&node.state())
+            found.describe(&member.cluster.state())
         )
     });
     // A member that gave no hash is used only if there is no majority to prefer.
@@ -96,7 +97,7 @@ async fn snapshot_source(node: &Node) -> Result<(EtcdClient, Option<String>), Ag
         let voters = found.voters.iter().map(|(id, _)| *id);
         excluded.extend(voters.filter(|id| !majority.contains(id)));
     }
-    Ok((etcd_without(CONTEXT, node, &excluded)?, warning))
+    Ok((etcd_without(CONTEXT, &member.cluster, &excluded)?, warning))
 }
 
 /// Identifies one history of revisions. A restore changes etcd's cluster ID. An in-place recovery does not, though it may reuse
@@ -126,8 +127,12 @@ pub(crate) fn recipients(keys: &[String]) -> Result<Recipients, AgentError> {
 }
 
 /// Adds the cluster's own identities. Those of former sealing keys open older backups.
-pub(crate) fn with_cluster_keys(node: &Node, keys: Keys) -> Keys {
-    node.sealing().all().iter().fold(keys, Keys::with_cluster)
+pub(crate) fn with_cluster_keys(cluster: &Cluster, keys: Keys) -> Keys {
+    cluster
+        .sealing()
+        .all()
+        .iter()
+        .fold(keys, Keys::with_cluster)
 }
 
 /// The digest of the spec's bundle and its version of etcd; empty if this host lacks it.
@@ -144,8 +149,11 @@ pub(crate) fn bundle_facts(spec: &ValidSpec) -> (String, String) {
 ///
 /// # Errors
 /// This host is a witness.
-pub(crate) fn require_control_plane(context: &str, node: &Node) -> Result<(), AgentError> {
-    if node.host().is_some_and(|host| host.role == Role::Witness) {
+pub(crate) fn require_control_plane(context: &str, cluster: &Cluster) -> Result<(), AgentError> {
+    if cluster
+        .host()
+        .is_some_and(|host| host.role == Role::Witness)
+    {
         return Err(AgentError::new(
             codes::BACKUP_UNSUPPORTED_HERE,
             context,
@@ -161,16 +169,16 @@ pub(crate) fn require_control_plane(context: &str, node: &Node) -> Result<(), Ag
 /// # Errors
 /// etcd has no quorum or no member with trusted data, a file is missing, or `out` fails.
 pub(crate) async fn take<W: Write + Send + 'static>(
-    node: &Node,
+    member: &Member,
     kind: FullKind,
     recipients: Option<Recipients>,
     out: W,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<CreatedArchive<W>, AgentError> {
-    let spec = managed_spec(CONTEXT, &node.state())?;
-    require_control_plane(CONTEXT, node)?;
-    let (source, differs) = snapshot_source(node).await?;
-    let (contents, mut warnings) = Contents::gather(CONTEXT, node, &spec).await?;
+    let spec = managed_spec(CONTEXT, &member.cluster.state())?;
+    require_control_plane(CONTEXT, &member.cluster)?;
+    let (source, differs) = snapshot_source(member).await?;
+    let (contents, mut warnings) = Contents::gather(CONTEXT, &member.cluster, &spec).await?;
     warnings.extend(differs);
     let etcd_failed = |error| AgentError {
         advice: "`khactl status` shows whether etcd has a quorum".to_owned(),
@@ -179,9 +187,9 @@ pub(crate) async fn take<W: Write + Send + 'static>(
     let mut snapshot = source.snapshot().await.map_err(etcd_failed)?;
     let (bundle_digest, etcd) = bundle_facts(&spec);
     let description = Description {
-        cluster_id: node.member.cluster_id.clone(),
-        cluster_name: node.member.cluster_name.clone(),
-        host: node.member.host_name.clone(),
+        cluster_id: member.cluster.record.cluster_id.clone(),
+        cluster_name: member.cluster.record.cluster_name.clone(),
+        host: member.cluster.record.host_name.clone(),
         created_at_ms: kind.stamp(time::wall_ms()),
         timeline: timeline(&contents.state, snapshot.before.cluster_id),
         revision_from: snapshot.before.revision,

@@ -16,7 +16,8 @@ use super::targets::{BackupTarget, open_targets};
 use super::{ProgressText, managed_spec};
 use crate::error::AgentError;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::time;
 
 pub(crate) const CONTEXT: &str = "run a backup drill";
@@ -26,14 +27,14 @@ const MEMORY_BASE: u64 = 600 << 20;
 const MEMORY_PER_BYTE: u64 = 5;
 
 /// Runs drills when they are due. Never returns.
-pub(super) async fn on_schedule(agent: &Agent, node: &Node, spec: &BackupSpec) {
+pub(super) async fn on_schedule(agent: &Agent, member: &Member, spec: &BackupSpec) {
     loop {
         time::pause(POLL_INTERVAL).await;
-        if drill_is_due(spec, &node.state(), time::wall_ms())
+        if drill_is_due(spec, &member.cluster.state(), time::wall_ms())
             && let Err(error) = run(
                 agent,
-                node,
-                &open_targets(node, spec),
+                member,
+                &open_targets(&member.cluster, spec),
                 &ProgressText::default(),
             )
             .await
@@ -49,11 +50,11 @@ pub(super) async fn on_schedule(agent: &Agent, node: &Node, spec: &BackupSpec) {
 /// The result could not be recorded. A failed drill is returned as `Ok`.
 pub(crate) async fn run(
     agent: &Agent,
-    node: &Node,
+    member: &Member,
     targets: &[BackupTarget],
     detail: &ProgressText,
 ) -> Result<DrillRecord, AgentError> {
-    let _guard = node.backup.drill.lock().await;
+    let _guard = member.backup.drill.lock().await;
     let (started_at_ms, began_ms) = (time::wall_ms(), time::boot_ms());
     let mut outcome = Err(AgentError::new(
         codes::NO_FULL_BACKUP,
@@ -66,7 +67,7 @@ pub(crate) async fn run(
             cause: format!("target {}: {}", target.id, error.cause),
             ..error
         };
-        let cluster_id = &node.member.cluster_id;
+        let cluster_id = &member.cluster.record.cluster_id;
         let listed =
             target.with(|backend| async move { Catalog::read_fulls(&*backend, cluster_id).await });
         // An unavailable target is reported separately, and must not prevent testing the others.
@@ -74,7 +75,9 @@ pub(crate) async fn run(
             outcome = Err(named(error));
             continue;
         }
-        outcome = restore(agent, node, target, detail).await.map_err(named);
+        outcome = restore(agent, &member.cluster, target, detail)
+            .await
+            .map_err(named);
         if !outcome
             .as_ref()
             .is_err_and(|error| error.code == codes::NO_FULL_BACKUP)
@@ -94,7 +97,7 @@ pub(crate) async fn run(
     };
     let record = DrillRecord {
         started_at_ms,
-        host_name: node.member.host_name.clone(),
+        host_name: member.cluster.record.host_name.clone(),
         result,
         duration_ms: time::boot_ms() - began_ms,
         text: text.chars().take(2_000).collect(),
@@ -104,30 +107,32 @@ pub(crate) async fn run(
         record.text,
         "a backup drill has finished"
     );
-    let actor = format!("host:{}", node.member.host_name);
-    node.propose(&actor, Command::RecordDrill(record.clone()))
+    let actor = format!("host:{}", member.cluster.record.host_name);
+    member
+        .cluster
+        .propose(&actor, Command::RecordDrill(record.clone()))
         .await?;
-    node.barrier().await?;
+    member.cluster.barrier().await?;
     Ok(record)
 }
 
 /// Restores the target's newest backup, and returns a summary of the objects read.
 async fn restore(
     agent: &Agent,
-    node: &Node,
+    cluster: &Cluster,
     target: &BackupTarget,
     detail: &ProgressText,
 ) -> Result<String, AgentError> {
     require_memory(available_memory(), 0)?;
-    let spec = managed_spec(CONTEXT, &node.state())?;
+    let spec = managed_spec(CONTEXT, &cluster.state())?;
     let wanted = Selection {
-        cluster_id: Some(node.member.cluster_id.clone()),
+        cluster_id: Some(cluster.record.cluster_id.clone()),
         history: None,
-        ancestors: super::ancestors::current(node).await,
+        ancestors: super::ancestors::current(cluster).await,
         ancestors_complete: true,
         point: None,
-        keys: super::create::with_cluster_keys(node, Keys::default()),
-        signer: Some(Signer::derive(node.sealing().bytes()).fingerprint()),
+        keys: super::create::with_cluster_keys(cluster, Keys::default()),
+        signer: Some(Signer::derive(cluster.sealing().bytes()).fingerprint()),
     };
     let source = Source::Target(target.backend.clone()?);
     let Verified {
@@ -136,7 +141,7 @@ async fn restore(
         revision,
         at_ms,
         ..
-    } = source::verify(&node.config, &source, wanted, detail).await?;
+    } = source::verify(&cluster.config, &source, wanted, detail).await?;
     let size = data.size();
     require_memory(available_memory(), size)?;
     data.require_space(&data.work.path(""))?;

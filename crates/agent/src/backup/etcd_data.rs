@@ -24,7 +24,7 @@ use super::{ProgressText, blocking, io_error, managed_spec};
 use crate::config::Config;
 use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time;
 
 const CONTEXT: &str = "replace etcd's data";
@@ -144,13 +144,13 @@ pub(crate) fn unstage(config: &Config, generation: u64) {
 ///
 /// # Errors
 /// A file system operation fails.
-pub(crate) async fn replace(node: &Node, generation: u64) -> Result<(), AgentError> {
-    let root = node.config.data("etcd");
+pub(crate) async fn replace(cluster: &Cluster, generation: u64) -> Result<(), AgentError> {
+    let root = cluster.config.data("etcd");
     let present = generation_of(&root.join(MEMBER));
-    replaced::note_keys(node).await;
-    switch(&node.config, generation).await?;
-    let state = node.state();
-    let host = state.host_by_id(node.member.host_id);
+    replaced::note_keys(cluster).await;
+    switch(&cluster.config, generation).await?;
+    let state = cluster.state();
+    let host = state.host_by_id(cluster.record.host_id);
     if host.is_some_and(|host| is_unserved_copy(&state, host, present)) {
         blocking(move || work::remove(&root.join(format!("{REPLACED}{present}")))).await;
     }
@@ -217,9 +217,13 @@ fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Res
 ///
 /// # Errors
 /// A file system operation fails.
-pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Result<(), AgentError> {
-    let (config, spec) = (&*agent.config, &managed_spec(CONTEXT, &node.state())?);
-    let Some(host) = node.host() else {
+pub(crate) async fn recover(
+    agent: &Agent,
+    cluster: &Cluster,
+    operation: u64,
+) -> Result<(), AgentError> {
+    let (config, spec) = (&*agent.config, &managed_spec(CONTEXT, &cluster.state())?);
+    let Some(host) = cluster.host() else {
         return Ok(());
     };
     let mark = async |member: &Path, not_bumped| {
@@ -249,7 +253,7 @@ pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Resul
         stage(config, &rebuilt.member, host.etcd.generation).await
     };
     match prepare.await {
-        Ok(()) => replace(node, host.etcd.generation).await,
+        Ok(()) => replace(cluster, host.etcd.generation).await,
         Err(error) => {
             tracing::warn!(refused = %error, "etcd's revision cannot be bumped; its data is recovered in place");
             mark(&config.data("etcd").join(MEMBER), Some(error.cause)).await

@@ -21,7 +21,7 @@ use super::targets::BackupTarget;
 use super::work::{WorkDir, require_space};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
-use crate::state::node::Node;
+use crate::state::member::Member;
 
 const ARCHIVE: &str = "archive";
 /// How long a backup waits for a target that is still receiving an earlier one. Meanwhile it uses space on etcd's disk.
@@ -55,7 +55,7 @@ pub(crate) struct Stored {
 /// # Errors
 /// The backup could not be taken, or every upload failed.
 pub(crate) async fn store(
-    node: &Node,
+    member: &Member,
     spec: &BackupSpec,
     targets: &[BackupTarget],
     kind: FullKind,
@@ -66,7 +66,7 @@ pub(crate) async fn store(
         mut warnings,
         uploads,
         mut outcomes,
-    } = start(node, spec, targets, kind, true, progress).await?;
+    } = start(member, spec, targets, kind, true, progress).await?;
     outcomes.extend(uploads.collect::<Vec<_>>().await);
     let failures: Vec<_> = outcomes
         .iter()
@@ -101,25 +101,25 @@ pub(crate) async fn store(
 /// # Errors
 /// The backup could not be taken.
 pub(super) async fn start<'a>(
-    node: &'a Node,
+    member: &'a Member,
     spec: &'a BackupSpec,
     targets: &[BackupTarget],
     kind: FullKind,
     record: bool,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Started<'a>, AgentError> {
-    let _guard = node.backup.full.lock().await;
-    ancestors::update(node).await;
-    let work = Arc::new(WorkDir::new(&node.config)?);
+    let _guard = member.backup.full.lock().await;
+    ancestors::update(&member.cluster).await;
+    let work = Arc::new(WorkDir::new(&member.cluster.config)?);
     // The archive shares a disk with etcd, and may not compress at all.
-    let size = create::etcd(CONTEXT, node)?
+    let size = create::etcd(CONTEXT, &member.cluster)?
         .status()
         .await
         .map_or(0, |status| status.db_size);
     require_space(CONTEXT, &work.path(""), size)?;
     let recipients = create::recipients(&spec.recipients)?;
     let taken = create::take(
-        node,
+        member,
         kind,
         Some(recipients),
         work.create(ARCHIVE, Owner::ROOT)?,
@@ -139,7 +139,7 @@ pub(super) async fn start<'a>(
     for target in targets.iter().cloned() {
         let (work, path) = (Arc::clone(&work), path.clone());
         let uploaded = async move {
-            let stored = upload(node, spec, &target, &path, &work.path(ARCHIVE)).await;
+            let stored = upload(member, spec, &target, &path, &work.path(ARCHIVE)).await;
             (
                 target.id,
                 stored.map(|()| format!("{}/{path}", target.location)),
@@ -151,9 +151,13 @@ pub(super) async fn start<'a>(
         && let Some((id, outcome)) = uploads.next().await
     {
         if let Some(record) = unrecorded.take_if(|_| outcome.is_ok()) {
-            let actor = format!("host:{}", node.member.host_name);
-            match node.propose(&actor, Command::RecordBackup(record)).await {
-                Ok(_) => drop(node.barrier().await),
+            let actor = format!("host:{}", member.cluster.record.host_name);
+            match member
+                .cluster
+                .propose(&actor, Command::RecordBackup(record))
+                .await
+            {
+                Ok(_) => drop(member.cluster.barrier().await),
                 Err(error) => warnings.push(format!(
                     "the backup is stored, but `status` will not show it: {}",
                     error.cause
@@ -172,7 +176,7 @@ pub(super) async fn start<'a>(
 
 /// Uploads an archive, then prunes. A full target is pruned and retried; after any other failure nothing is pruned.
 async fn upload(
-    node: &Node,
+    member: &Member,
     spec: &BackupSpec,
     target: &BackupTarget,
     path: &str,
@@ -191,12 +195,13 @@ async fn upload(
         ))
     };
     let is_full = |failure: &AgentError| failure.code == codes::TARGET_FULL;
-    if stored.as_ref().is_err_and(is_full) && prune(node, spec, target, Newest::Unverified).await {
+    if stored.as_ref().is_err_and(is_full) && prune(member, spec, target, Newest::Unverified).await
+    {
         stored = put().await;
     }
-    target.set_problem(node, Activity::Full, stored.as_ref().err());
+    target.set_problem(member, Activity::Full, stored.as_ref().err());
     stored?;
     tracing::info!(place = target.id, path, "a full backup was stored");
-    prune(node, spec, target, Newest::JustStored).await;
+    prune(member, spec, target, Newest::JustStored).await;
     Ok(())
 }

@@ -10,7 +10,8 @@ use super::ancestors;
 use super::targets::BackupTarget;
 use crate::error::AgentError;
 use crate::state::backup::Activity;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::time;
 
 pub(crate) const CONTEXT: &str = "delete a foreign backup history";
@@ -18,14 +19,17 @@ pub(crate) const CONTEXT: &str = "delete a foreign backup history";
 const ACTIVE_MS: i64 = 120_000;
 
 /// Sets or clears a target's foreign-history problem. A listing failure is reported separately.
-pub(super) async fn report(node: &Node, spec: &BackupSpec, target: &BackupTarget) {
-    let (cluster_id, ancestors) = (&node.member.cluster_id, ancestors::current(node).await);
+pub(super) async fn report(member: &Member, spec: &BackupSpec, target: &BackupTarget) {
+    let (cluster_id, ancestors) = (
+        &member.cluster.record.cluster_id,
+        ancestors::current(&member.cluster).await,
+    );
     // Former hosts that return ship only segments until their next full backup is due. Listing segments is expensive.
-    let with_segments = is_recent_restore(spec, node.restored_at_ms, time::wall_ms())
-        || node.backup.is_failing(&target.id, Activity::History);
+    let with_segments = is_recent_restore(spec, member.cluster.restored_at_ms, time::wall_ms())
+        || member.backup.is_failing(&target.id, Activity::History);
     let former = ancestors
         .iter()
-        .rfind(|ancestor| with_segments && ancestor.from_ms < node.restored_at_ms);
+        .rfind(|ancestor| with_segments && ancestor.from_ms < member.cluster.restored_at_ms);
     let read = target.with(|backend| async move {
         match former {
             Some(former) => Catalog::read_tail(&*backend, cluster_id, former.timeline).await,
@@ -39,7 +43,7 @@ pub(super) async fn report(node: &Node, spec: &BackupSpec, target: &BackupTarget
     let ids: Vec<&str> = foreign.iter().map(|(history, _)| &*history.id).collect();
     let found = (!ids.is_empty()).then(|| Problem {
         code: codes::FOREIGN_HISTORY.to_owned(),
-        host: node.member.host_name.clone(),
+        host: member.cluster.record.host_name.clone(),
         text: format!(
             "target {} holds backups that another cluster with this ID wrote: history {}",
             target.id,
@@ -49,7 +53,7 @@ pub(super) async fn report(node: &Node, spec: &BackupSpec, target: &BackupTarget
                  host whose data you do not need, shut it down and run `khactl backup delete-history ID`"
             .to_owned(),
     });
-    node.backup.note(&target.id, Activity::History, found);
+    member.backup.note(&target.id, Activity::History, found);
 }
 
 /// Deletes the foreign history with the timeline `id` from every target, and returns a line for each.
@@ -57,13 +61,13 @@ pub(super) async fn report(node: &Node, spec: &BackupSpec, target: &BackupTarget
 /// # Errors
 /// etcd does not answer, no target has it, a target has no backup of this cluster, it is not `confirmed`, or a target fails.
 pub(crate) async fn delete(
-    node: &Node,
+    cluster: &Cluster,
     targets: &[BackupTarget],
     id: &str,
     confirmed: bool,
 ) -> Result<Vec<String>, AgentError> {
     let (cluster_id, (ancestors, complete)) =
-        (&node.member.cluster_id, ancestors::known(node).await);
+        (&cluster.record.cluster_id, ancestors::known(cluster).await);
     if !complete {
         let cause = "etcd does not answer, so this cluster's own history is not known for certain";
         let advice = "run the command again once etcd serves; nothing was changed";

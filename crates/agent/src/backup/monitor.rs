@@ -8,7 +8,7 @@ use super::histories;
 use super::prune::{Newest, prune};
 use super::targets::BackupTarget;
 use crate::state::backup::Activity;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 /// With two probes that take [`super::targets::ANSWER_TIMEOUT`] each, a target that hangs is reported within 95 s.
@@ -18,8 +18,8 @@ const REPROBE_AFTER: Duration = Duration::from_secs(5);
 const PRUNE_RETRY_MS: u64 = 5 * 60_000;
 
 /// Never returns. Prunes first: the retention may have been lowered because the target is full.
-pub(super) async fn run(node: &Node, spec: &BackupSpec, target: &BackupTarget) {
-    let cluster_id = &node.member.cluster_id;
+pub(super) async fn run(member: &Member, spec: &BackupSpec, target: &BackupTarget) {
+    let cluster_id = &member.cluster.record.cluster_id;
     let (mut failed_before, mut prune_due_ms) = (false, Some(0));
     loop {
         let probe = target.with(|backend| async move { backend.probe(cluster_id).await });
@@ -31,18 +31,18 @@ pub(super) async fn run(node: &Node, spec: &BackupSpec, target: &BackupTarget) {
         if !(is_full && target.is_uploading()) {
             // A single failure is not reported: another host's agent may be restarting.
             let repeated = failure.as_ref().filter(|_| failed_before);
-            target.set_problem(node, Activity::Probe, repeated);
+            target.set_problem(member, Activity::Probe, repeated);
         }
         failed_before = failure.is_some();
         if (is_full || failure.is_none())
             && !target.is_uploading()
             && prune_due_ms.is_some_and(|due_ms| time::boot_ms() >= due_ms)
         {
-            let pruned = prune(node, spec, target, Newest::Unverified).await;
+            let pruned = prune(member, spec, target, Newest::Unverified).await;
             prune_due_ms = (!pruned).then(|| time::boot_ms() + PRUNE_RETRY_MS);
         }
         if failure.is_none() {
-            histories::report(node, spec, target).await;
+            histories::report(member, spec, target).await;
         }
         let delay = if failed_before {
             REPROBE_AFTER

@@ -10,7 +10,8 @@ use super::work::{WorkDir, require_space, usable_space};
 use super::{ancestors, backup_error, blocking, create, io_error};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::time;
 
 const CONTEXT: &str = "prune a backup target";
@@ -29,32 +30,35 @@ pub(super) enum Newest {
 
 /// Prunes a target, and sets or clears its problem. Returns whether that succeeded.
 pub(super) async fn prune(
-    node: &Node,
+    member: &Member,
     spec: &BackupSpec,
     target: &BackupTarget,
     newest: Newest,
 ) -> bool {
-    if node.restored_at_ms.abs_diff(time::wall_ms()) < AFTER_RESTORE_MS {
+    if member.cluster.restored_at_ms.abs_diff(time::wall_ms()) < AFTER_RESTORE_MS {
         return false;
     }
-    let failure = delete_expired(node, spec, target, newest).await.err();
-    target.set_problem(node, Activity::Prune, failure.as_ref());
+    let failure = delete_expired(&member.cluster, spec, target, newest)
+        .await
+        .err();
+    target.set_problem(member, Activity::Prune, failure.as_ref());
     failure.is_none()
 }
 
 async fn delete_expired(
-    node: &Node,
+    cluster: &Cluster,
     spec: &BackupSpec,
     target: &BackupTarget,
     newest: Newest,
 ) -> Result<(), AgentError> {
-    let cluster_id = &node.member.cluster_id;
+    let cluster_id = &cluster.record.cluster_id;
     let read = target.with(|backend| async move { Catalog::read(&*backend, cluster_id).await });
     let catalog = read.await?;
     let (kept, unverified) = (spec.retention, newest == Newest::Unverified);
     // If the newest is on another host, or this disk is too full for a copy, it cannot be verified, so the one before it stays too.
     let largest = catalog.fulls.iter().map(|(_, size)| *size).max();
-    let verifiable = target.readable && largest.unwrap_or(0) <= usable_space(&node.config.data_dir);
+    let verifiable =
+        target.readable && largest.unwrap_or(0) <= usable_space(&cluster.config.data_dir);
     let least = if unverified && !verifiable { 2 } else { 1 };
     let retention = Retention {
         count: kept.count.max(least),
@@ -63,15 +67,15 @@ async fn delete_expired(
         weekly: kept.weekly,
         monthly: kept.monthly,
     };
-    let ancestors = ancestors::current(node).await;
-    let is_recent = is_recent_restore(spec, node.restored_at_ms, time::wall_ms());
-    let catalog = catalog.without_shared(&ancestors, node.restored_at_ms, is_recent);
+    let ancestors = ancestors::current(cluster).await;
+    let is_recent = is_recent_restore(spec, cluster.restored_at_ms, time::wall_ms());
+    let catalog = catalog.without_shared(&ancestors, cluster.restored_at_ms, is_recent);
     let expired = &catalog.prunable(&retention, cluster_id, &ancestors);
     if unverified && verifiable && !expired.is_empty() {
         let fulls = catalog.own(&ancestors).fulls.into_iter();
         let mut fulls = fulls.map(|(full, size)| (full.path(cluster_id), size));
         if let Some((path, size)) = fulls.rfind(|(path, _)| !expired.contains(path)) {
-            verify(node, target, &path, size).await?;
+            verify(cluster, target, &path, size).await?;
         }
     }
     target
@@ -81,19 +85,19 @@ async fn delete_expired(
 
 /// Reads a whole archive.
 async fn verify(
-    node: &Node,
+    cluster: &Cluster,
     target: &BackupTarget,
     path: &str,
     size: u64,
 ) -> Result<(), AgentError> {
-    let work = WorkDir::new(&node.config)?;
+    let work = WorkDir::new(&cluster.config)?;
     require_space(CONTEXT, &work.path(""), size)?;
     let copy = &work.path("archive");
     target
         .with(|backend| async move { backend.get(path, copy, &|_| ()).await })
         .await?;
     let input = File::open(copy).map_err(|error| io_error(CONTEXT, copy, &error))?;
-    let keys = create::with_cluster_keys(node, Keys::default());
+    let keys = create::with_cluster_keys(cluster, Keys::default());
     let read = blocking(move || read_archive(input, &keys, None, &mut std::io::sink(), u64::MAX));
     read.await.map(drop).map_err(|error| AgentError {
         cause: format!("the newest one, {path}, cannot be verified: {error}"),

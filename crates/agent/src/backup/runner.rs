@@ -15,7 +15,7 @@ use super::{drill, monitor, schedule, shipper};
 use crate::state::agent::Agent;
 use crate::state::backup::Activity;
 use crate::state::current_spec::CurrentSpec;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -28,43 +28,43 @@ struct Setup {
     hosts: Vec<(u64, bool)>,
 }
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let stopping = agent.tasks.stopping();
-    let (owner, agent, node) = (agent, Arc::clone(agent), Arc::clone(node));
+    let (owner, agent, member) = (agent, Arc::clone(agent), Arc::clone(member));
     owner.tasks.spawn("backups", async move {
         tokio::select! {
-            () = run(&agent, &node) => {}
+            () = run(&agent, &member) => {}
             () = stopping => {}
         }
     });
 }
 
-async fn run(agent: &Agent, node: &Node) {
+async fn run(agent: &Agent, member: &Member) {
     let (mut current, mut unshipped) = (CurrentSpec::default(), None);
     loop {
-        let active = setup(node, &mut current);
+        let active = setup(member, &mut current);
         let work = async {
             if let Some(active) = &active {
-                Box::pin(serve(agent, node, &active.spec, &mut unshipped)).await;
+                Box::pin(serve(agent, member, &active.spec, &mut unshipped)).await;
             }
             std::future::pending::<()>().await;
         };
         tokio::select! {
             () = work => {}
-            () = until(|| setup(node, &mut current) != active) => {}
+            () = until(|| setup(member, &mut current) != active) => {}
         }
-        node.backup.forget(|_| true);
+        member.backup.forget(|_| true);
     }
 }
 
-fn setup(node: &Node, current: &mut CurrentSpec) -> Option<Setup> {
-    let state = node.state();
+fn setup(member: &Member, current: &mut CurrentSpec) -> Option<Setup> {
+    let state = member.cluster.state();
     let spec = current
         .active(&state)
         .filter(|spec| spec.backup.is_some())?;
     let (mut credentials, prefix) = (state.secrets.clone(), credentials_name(""));
     credentials.retain(|name, _| name.starts_with(&prefix));
-    node.membership.removed().is_none().then(|| Setup {
+    member.membership.removed().is_none().then(|| Setup {
         spec,
         credentials,
         hosts: state
@@ -75,20 +75,27 @@ fn setup(node: &Node, current: &mut CurrentSpec) -> Option<Setup> {
     })
 }
 
-async fn serve(agent: &Agent, node: &Node, spec: &ValidSpec, unshipped: &mut Option<Unshipped>) {
+async fn serve(
+    agent: &Agent,
+    member: &Member,
+    spec: &ValidSpec,
+    unshipped: &mut Option<Unshipped>,
+) {
     let Some(backup) = &spec.backup else { return };
-    let targets = open_targets(node, backup);
-    let spool = Spool::new(&node.config, &targets, reserve(node));
-    let uploads = join_all(targets.iter().map(|target| spool.upload(node, target)));
+    let targets = open_targets(&member.cluster, backup);
+    let spool = Spool::new(&member.cluster.config, &targets, reserve(&member.cluster));
+    let uploads = join_all(targets.iter().map(|target| spool.upload(member, target)));
     let lead = async {
         loop {
-            until(|| is_backup_host(node)).await;
+            until(|| is_backup_host(member)).await;
             tokio::select! {
-                () = take_backups(agent, node, spec, &targets, &spool, unshipped) => {}
-                () = until(|| !is_backup_host(node)) => {}
+                () = take_backups(agent, member, spec, &targets, &spool, unshipped) => {}
+                () = until(|| !is_backup_host(member)) => {}
             }
             *unshipped = None;
-            node.backup.forget(|activity| activity != Activity::Upload);
+            member
+                .backup
+                .forget(|activity| activity != Activity::Upload);
         }
     };
     tokio::join!(uploads, lead);
@@ -96,7 +103,7 @@ async fn serve(agent: &Agent, node: &Node, spec: &ValidSpec, unshipped: &mut Opt
 
 async fn take_backups(
     agent: &Agent,
-    node: &Node,
+    member: &Member,
     spec: &ValidSpec,
     targets: &[BackupTarget],
     spool: &Spool,
@@ -104,27 +111,27 @@ async fn take_backups(
 ) {
     let Some(backup) = &spec.backup else { return };
     for target in targets {
-        target.update_share(node);
+        target.update_share(&member.cluster);
     }
     // Counts the times that the shipper has started. A full backup must not precede the first, or its chain would have a gap.
     let (started, starts) = watch::channel(0);
     tokio::join!(
-        shipper::run(node, spec, backup, targets, spool, &started, unshipped),
-        schedule::run(node, spec, backup, targets, spool, starts),
-        drill::on_schedule(agent, node, backup),
+        shipper::run(member, spec, backup, targets, spool, &started, unshipped),
+        schedule::run(member, spec, backup, targets, spool, starts),
+        drill::on_schedule(agent, member, backup),
         join_all(
             targets
                 .iter()
-                .map(|target| monitor::run(node, backup, target))
+                .map(|target| monitor::run(member, backup, target))
         ),
     );
 }
 
 /// Whether this host takes the backups. False while etcd's data is being created or replaced.
-fn is_backup_host(node: &Node) -> bool {
-    let state = node.state();
-    let own = state.host_by_id(node.member.host_id);
-    node.backup.host(time::boot_ms()) == Some(node.member.host_id)
+fn is_backup_host(member: &Member) -> bool {
+    let state = member.cluster.state();
+    let own = state.host_by_id(member.cluster.record.host_id);
+    member.backup.host(time::boot_ms()) == Some(member.cluster.record.host_id)
         && !state.restore_stops_api()
         && own.is_some_and(|host| {
             host.etcd.stage == EtcdStage::Voter && host.etcd.started && !host.etcd.alone

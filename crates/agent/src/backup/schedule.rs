@@ -19,7 +19,7 @@ use super::spool::Spool;
 use super::targets::BackupTarget;
 use crate::error::{AgentError, problem};
 use crate::state::backup::Activity;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ impl Backoff {
 
 /// Never returns. `starts` changes whenever the shipper has (re)started, which may have left a gap.
 pub(super) async fn run(
-    node: &Node,
+    member: &Member,
     spec: &ValidSpec,
     backup: &BackupSpec,
     targets: &[BackupTarget],
@@ -72,13 +72,13 @@ pub(super) async fn run(
     };
     tokio::select! {
         () = finish_uploads => {}
-        () = take_when_due(node, spec, backup, targets, spool, starts, &sender) => {}
+        () = take_when_due(member, spec, backup, targets, spool, starts, &sender) => {}
     }
 }
 
 /// Never returns. Sends unfinished uploads to `background`.
 async fn take_when_due<'a>(
-    node: &'a Node,
+    member: &'a Member,
     spec: &ValidSpec,
     backup: &'a BackupSpec,
     targets: &[BackupTarget],
@@ -94,34 +94,35 @@ async fn take_when_due<'a>(
             starts.mark_unchanged();
             checks.fill(Backoff::default());
         }
-        let is_due = |inputs: &str| full_is_due(backup, &node.state(), inputs, time::wall_ms());
+        let is_due =
+            |inputs: &str| full_is_due(backup, &member.cluster.state(), inputs, time::wall_ms());
         if time::boot_ms() >= inputs_due_ms || (retry.has_elapsed() && is_due(&inputs)) {
             inputs_due_ms = time::boot_ms() + INPUTS_EVERY_MS;
             // Unreadable files make a backup due, and its failure then reports the cause.
-            let gathered = Contents::gather(CONTEXT, node, spec).await;
+            let gathered = Contents::gather(CONTEXT, &member.cluster, spec).await;
             let warnings;
             (inputs, warnings) = gathered
                 .map(|(contents, warnings)| (contents.inputs(), warnings))
                 .unwrap_or_default();
-            advise(node, warnings);
+            advise(member, warnings);
         }
         if !is_due(&inputs) {
             retry = Backoff::default();
-            let needing_full = needing_full(node, targets, spool, &mut checks).await;
+            let needing_full = needing_full(member, targets, spool, &mut checks).await;
             if needing_full.is_empty() {
-                node.backup.note("", Activity::Full, None);
+                member.backup.note("", Activity::Full, None);
             }
             for kind in [FullKind::Counted, FullKind::Triggered] {
                 let of_kind = needing_full.iter().filter(|(_, wanted)| *wanted == kind);
                 let targets: Vec<_> = of_kind.map(|(target, _)| target.clone()).collect();
                 if !targets.is_empty() {
-                    take(node, backup, &targets, kind, false, background).await;
+                    take(member, backup, &targets, kind, false, background).await;
                 }
             }
         } else if retry.has_elapsed() {
-            let last = node.state().backups.last_full.clone();
+            let last = member.cluster.state().backups.last_full.clone();
             let kind = kind_of_due(&backup.schedule, last.as_ref(), &inputs, time::wall_ms());
-            take(node, backup, targets, kind, true, background).await;
+            take(member, backup, targets, kind, true, background).await;
             checks.fill(Backoff::default());
             // The backoff is reset as soon as no backup is due.
             retry.wait(RETRY_MAX_MS);
@@ -150,16 +151,16 @@ fn kind_of_due(
 }
 
 async fn take<'a>(
-    node: &'a Node,
+    member: &'a Member,
     backup: &'a BackupSpec,
     targets: &[BackupTarget],
     kind: FullKind,
     record: bool,
     background: &mpsc::Sender<Uploads<'a>>,
 ) {
-    let started = full::start(node, backup, targets, kind, record, &|_, _| {}).await;
+    let started = full::start(member, backup, targets, kind, record, &|_, _| {}).await;
     // Each failing target has a problem of its own.
-    report_failure(node, Activity::Full, started.as_ref().err().cloned());
+    report_failure(member, Activity::Full, started.as_ref().err().cloned());
     if let Ok(started) = started {
         for warning in &started.warnings {
             tracing::warn!("{warning}");
@@ -169,29 +170,29 @@ async fn take<'a>(
 }
 
 /// Shows in `status` which files the backups lack.
-fn advise(node: &Node, warnings: Vec<String>) {
+fn advise(member: &Member, warnings: Vec<String>) {
     let advisories = warnings.into_iter().map(|text| Problem {
         code: codes::FILE_NOT_BACKED_UP.to_owned(),
-        host: node.member.host_name.clone(),
+        host: member.cluster.record.host_name.clone(),
         text,
         advice: "make the file readable or move it to `spec.files`; otherwise keep a copy, which a restore on a clean host needs"
             .to_owned(),
     });
-    node.backup.advise(advisories.collect());
+    member.backup.advise(advisories.collect());
 }
 
 /// Sets or clears the problem that a backup cannot be taken from etcd.
-pub(super) fn report_failure(node: &Node, activity: Activity, failure: Option<AgentError>) {
+pub(super) fn report_failure(member: &Member, activity: Activity, failure: Option<AgentError>) {
     let found = failure.map(|mut failure| {
         codes::BACKUP_FAILING.clone_into(&mut failure.code);
-        problem(&node.member.host_name, &failure)
+        problem(&member.cluster.record.host_name, &failure)
     });
-    node.backup.note("", activity, found);
+    member.backup.note("", activity, found);
 }
 
 /// Returns the targets that need a full backup, and its kind, among those due for a check.
 async fn needing_full(
-    node: &Node,
+    member: &Member,
     targets: &[BackupTarget],
     spool: &Spool,
     checks: &mut [Backoff],
@@ -200,7 +201,7 @@ async fn needing_full(
     let is_due = |target: &BackupTarget, check: &Backoff| {
         check.has_elapsed()
             && !target.is_uploading()
-            && !node.backup.is_failing(&target.id, Activity::Probe)
+            && !member.backup.is_failing(&target.id, Activity::Probe)
     };
     if !targets
         .iter()
@@ -209,13 +210,20 @@ async fn needing_full(
     {
         return Vec::new();
     }
-    let position = async { create::etcd(CONTEXT, node).ok()?.position().await.ok() };
+    let position = async {
+        create::etcd(CONTEXT, &member.cluster)
+            .ok()?
+            .position()
+            .await
+            .ok()
+    };
     let Some(position) = position.await else {
         return Vec::new();
     };
-    ancestors::update(node).await;
-    let timeline = create::timeline(&node.state(), position.cluster_id);
-    let newest_ms = node
+    ancestors::update(&member.cluster).await;
+    let timeline = create::timeline(&member.cluster.state(), position.cluster_id);
+    let newest_ms = member
+        .cluster
         .state()
         .backups
         .last_full
@@ -229,12 +237,12 @@ async fn needing_full(
     {
         listings.push(async move {
             let catching_up = spool.has_backlog(target);
-            let cluster_id = &node.member.cluster_id;
+            let cluster_id = &member.cluster.record.cluster_id;
             let read = target.with(|backend| async move {
                 Catalog::read_tail(&*backend, cluster_id, timeline).await
             });
             let catalog = read.await;
-            target.set_problem(node, Activity::List, catalog.as_ref().err());
+            target.set_problem(member, Activity::List, catalog.as_ref().err());
             let Ok(catalog) = catalog else {
                 check.wait(RECHECK_MAX_MS);
                 return None;
@@ -244,7 +252,7 @@ async fn needing_full(
                 tail.full.created_at_ms < newest_ms || (tail.gap && !catching_up)
             });
             if !lacks {
-                target.set_problem(node, Activity::Full, None);
+                target.set_problem(member, Activity::Full, None);
             }
             check.wait(if lacks { RETRY_MAX_MS } else { CHECK_MAX_MS });
             // Otherwise nothing would ever expire in a target that keeps missing the scheduled backups.

@@ -17,7 +17,7 @@ use super::targets::BackupTarget;
 use super::{ancestors, backup_error, blocking, context, create};
 use crate::error::{AgentError, host_error};
 use crate::state::backup::Activity;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const CONTEXT: &str = "back up etcd's changes";
@@ -51,7 +51,7 @@ pub(super) struct Unshipped {
 }
 
 struct Shipper<'a> {
-    node: &'a Node,
+    member: &'a Member,
     spec: &'a ValidSpec,
     targets: &'a [BackupTarget],
     spool: &'a Spool,
@@ -65,7 +65,7 @@ struct Shipper<'a> {
 
 /// Never returns, unless continuous backup is off. Increments `started` whenever it has chosen a start revision.
 pub(super) async fn run(
-    node: &Node,
+    member: &Member,
     spec: &ValidSpec,
     backup: &BackupSpec,
     targets: &[BackupTarget],
@@ -81,7 +81,7 @@ pub(super) async fn run(
         Ok(recipients) if backup.continuous => recipients,
         ready => {
             report_failure(
-                node,
+                member,
                 Activity::Ship,
                 ready.err().filter(|_| backup.continuous),
             );
@@ -93,7 +93,7 @@ pub(super) async fn run(
         started.send_replace(1);
     }
     let mut shipper = Shipper {
-        node,
+        member,
         spec,
         targets,
         spool,
@@ -114,7 +114,7 @@ pub(super) async fn run(
                 let _ = shipper.spool_segment().await;
             }
             if time::boot_ms() > shipper.healthy_ms + TOLERATED_MS {
-                report_failure(node, Activity::Ship, Some(failure));
+                report_failure(member, Activity::Ship, Some(failure));
             }
             time::pause(RETRY_EVERY).await;
         }
@@ -143,8 +143,8 @@ impl Shipper<'_> {
     /// Follows one member until that fails. Returns without an error if the watch has to begin elsewhere.
     async fn follow(&mut self) -> Result<(), AgentError> {
         let failed = |error| host_error(CONTEXT, &error);
-        let suspects = create::suspects(self.node);
-        let (member, position) = create::trusted_etcd(CONTEXT, self.node)?
+        let suspects = create::suspects(self.member);
+        let (etcd, position) = create::trusted_etcd(CONTEXT, self.member)?
             .current_member()
             .await
             .map_err(failed)?;
@@ -157,7 +157,7 @@ impl Shipper<'_> {
             self.later_starts = self.ends_of_targets(position).await;
             self.begin(position);
         }
-        let mut watch = member.watch(self.revision() + 1).await.map_err(failed)?;
+        let mut watch = etcd.watch(self.revision() + 1).await.map_err(failed)?;
         let mut marks = interval(MARK_EVERY);
         marks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut cut_ms, mut current_ms) = (time::boot_ms(), time::boot_ms());
@@ -172,15 +172,15 @@ impl Shipper<'_> {
                     Watched::Compacted => {
                         tracing::warn!(revision = self.revision() + 1, "etcd has compacted changes that a backup target lacks");
                         self.spool_segment().await?;
-                        self.begin(member.position().await.map_err(failed)?);
+                        self.begin(etcd.position().await.map_err(failed)?);
                         return Ok(());
                     }
                 },
                 _ = marks.tick() => {
-                    if create::suspects(self.node) != suspects {
+                    if create::suspects(self.member) != suspects {
                         return Ok(());
                     }
-                    if self.mark(&member).await? {
+                    if self.mark(&etcd).await? {
                         current_ms = time::boot_ms();
                     }
                 }
@@ -205,7 +205,7 @@ impl Shipper<'_> {
             if now_ms >= cut_ms + every_ms || builder.bytes() >= SEGMENT_BYTES {
                 self.spool_segment().await?;
                 (cut_ms, self.healthy_ms) = (now_ms, now_ms);
-                report_failure(self.node, Activity::Ship, None);
+                report_failure(self.member, Activity::Ship, None);
             }
         }
     }
@@ -213,11 +213,11 @@ impl Shipper<'_> {
     /// Candidate start revisions, highest first: each target's last revision on this timeline. Overlapping segments are harmless. If no
     /// target has the timeline yet, uses the last revision of the previous one, so that the restorable range has no gap.
     async fn ends_of_targets(&self, position: Position) -> Vec<i64> {
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         let timeline = create::timeline(&state, position.cluster_id);
         let ends = self.ends_of(timeline).await;
         let mut ends: Vec<i64> = ends.map(|end| end.min(position.revision)).collect();
-        let recorded = ancestors::recorded(&state, &self.node.sealing());
+        let recorded = ancestors::recorded(&state, &self.member.cluster.sealing());
         let previous = recorded.iter().rfind(|other| other.timeline != timeline);
         if let Some(previous) = previous.filter(|_| ends.is_empty()) {
             let end = self.ends_of(previous.timeline).await.max();
@@ -229,7 +229,7 @@ impl Shipper<'_> {
     }
 
     async fn ends_of(&self, timeline: u64) -> impl Iterator<Item = i64> + use<> {
-        let (cluster_id, mut reads) = (&self.node.member.cluster_id, Vec::new());
+        let (cluster_id, mut reads) = (&self.member.cluster.record.cluster_id, Vec::new());
         for target in self.targets {
             let read = target.with(move |backend| async move {
                 Catalog::read_tail(&*backend, cluster_id, timeline).await
@@ -243,9 +243,9 @@ impl Shipper<'_> {
     /// Continues where the next target ends, or else at the current revision.
     fn begin(&mut self, position: Position) {
         let after = self.later_starts.pop().unwrap_or(position.revision);
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         let builder = SegmentBuilder::new(
-            &self.node.member.cluster_id,
+            &self.member.cluster.record.cluster_id,
             create::timeline(&state, position.cluster_id),
             after,
             time::wall_ms(),
@@ -283,8 +283,8 @@ impl Shipper<'_> {
 
     /// Records the current revision, and returns whether the watch has reached it. The clock is read after the revision, so a restore
     /// to that time contains no later change.
-    async fn mark(&mut self, member: &EtcdClient) -> Result<bool, AgentError> {
-        let position = member
+    async fn mark(&mut self, etcd: &EtcdClient) -> Result<bool, AgentError> {
+        let position = etcd
             .position()
             .await
             .map_err(|error| host_error(CONTEXT, &error))?;
@@ -294,7 +294,7 @@ impl Shipper<'_> {
         };
         if let Some(building) = self.building.as_mut().filter(same_data) {
             // A new key changes the timeline between two segments, and leaves no hole.
-            (building.state, building.marked_ms) = (self.node.state(), time::boot_ms());
+            (building.state, building.marked_ms) = (self.member.cluster.state(), time::boot_ms());
             let timeline = create::timeline(&building.state, building.etcd_id);
             building.builder.set_timeline(timeline);
             building.builder.mark(Mark {
@@ -311,9 +311,9 @@ impl Shipper<'_> {
             return Ok(());
         };
         if let Some(mut segment) = building.builder.cut() {
-            let path = segment.name().path(&self.node.member.cluster_id);
+            let path = segment.name().path(&self.member.cluster.record.cluster_id);
             let (state, spec) = (Arc::clone(&building.state), self.spec.clone());
-            let sealing = self.node.sealing_keys.of(&state);
+            let sealing = self.member.cluster.sealing_keys.of(&state);
             let recipients = self.recipients.clone().with_cluster(sealing.bytes());
             let sealed = blocking(move || {
                 let signer = Signer::derive(sealing.bytes());

@@ -18,7 +18,7 @@ use super::{blocking, io_error};
 use crate::config::{BACKUP_SPOOL, Config};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const CONTEXT: &str = "spool a backup segment";
@@ -121,7 +121,7 @@ impl Spool {
     }
 
     /// Uploads a target's queue, oldest first. Never returns.
-    pub(super) async fn upload(&self, node: &Node, target: &BackupTarget) {
+    pub(super) async fn upload(&self, member: &Member, target: &BackupTarget) {
         let (mut added, mut delay) = (self.added.subscribe(), RETRY_FIRST);
         loop {
             added.mark_unchanged();
@@ -131,8 +131,8 @@ impl Spool {
                 let _ = added.changed().await;
                 continue;
             }
-            let outcome = drain(node, target, &waiting).await;
-            target.set_problem(node, Activity::Upload, outcome.as_ref().err());
+            let outcome = drain(member, target, &waiting).await;
+            target.set_problem(member, Activity::Upload, outcome.as_ref().err());
             if outcome.is_ok() {
                 delay = RETRY_FIRST;
             } else {
@@ -144,7 +144,7 @@ impl Spool {
 }
 
 async fn drain(
-    node: &Node,
+    member: &Member,
     target: &BackupTarget,
     waiting: &[(SegmentName, PathBuf)],
 ) -> Result<(), AgentError> {
@@ -153,10 +153,10 @@ async fn drain(
         for (name, file) in batch {
             uploads.push(target.with(move |backend| async move {
                 backend
-                    .put(&name.path(&node.member.cluster_id), file)
+                    .put(&name.path(&member.cluster.record.cluster_id), file)
                     .await?;
                 remove(file);
-                node.backup.shipped(name.to_ms);
+                member.backup.shipped(name.to_ms);
                 Ok(())
             }));
         }

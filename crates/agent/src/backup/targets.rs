@@ -18,7 +18,8 @@ use super::copies::PeerCopies;
 use crate::error::AgentError;
 use crate::pki::issue;
 use crate::state::backup::Activity;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 
 const CONTEXT: &str = "open a backup target";
 /// How long a bucket or another host may take to answer a probe. Longer than the limit of that host's own directory.
@@ -48,16 +49,19 @@ impl BackupTarget {
     }
 
     /// Learns from the cluster state whether a share already has backups, which another host may have written.
-    pub(super) fn update_share(&self, node: &Node) {
+    pub(super) fn update_share(&self, cluster: &Cluster) {
         if let Some((spec, established)) = &self.share {
-            established.fetch_or(spec.is_established_share(&node.state()), Ordering::Relaxed);
+            established.fetch_or(
+                spec.is_established_share(&cluster.state()),
+                Ordering::Relaxed,
+            );
         }
     }
 
     /// Sets or clears this target's problem for `activity`.
     pub(crate) fn set_problem(
         &self,
-        node: &Node,
+        member: &Member,
         activity: Activity,
         failure: Option<&AgentError>,
     ) {
@@ -67,14 +71,14 @@ impl BackupTarget {
         };
         // Only the backup host tries again, so nothing would clear the problem elsewhere. A command shows the failure itself.
         let retried = activity == Activity::Upload
-            || node.backup.host(crate::time::boot_ms()) == Some(node.member.host_id);
+            || member.backup.host(crate::time::boot_ms()) == Some(member.cluster.record.host_id);
         let found = failure.filter(|_| retried).map(|failure| Problem {
             code: code.to_owned(),
-            host: node.member.host_name.clone(),
+            host: member.cluster.record.host_name.clone(),
             text: format!("{what} target {}: {}", self.id, failure.cause),
             advice: failure.advice.clone(),
         });
-        node.backup.note(&self.id, activity, found);
+        member.backup.note(&self.id, activity, found);
     }
 
     /// Runs `call` on the storage backend.
@@ -112,8 +116,8 @@ pub(crate) fn configured<'a>(
 }
 
 /// Opens all targets, buckets first.
-pub(crate) fn open_targets(node: &Node, spec: &BackupSpec) -> Vec<BackupTarget> {
-    let state = node.state();
+pub(crate) fn open_targets(cluster: &Cluster, spec: &BackupSpec) -> Vec<BackupTarget> {
+    let state = cluster.state();
     let mut targets = Vec::new();
     for (name, entry) in &spec.targets {
         let share = entry.is_share().then(|| (entry.clone(), Arc::default()));
@@ -129,20 +133,20 @@ pub(crate) fn open_targets(node: &Node, spec: &BackupSpec) -> Vec<BackupTarget> 
             Arc::new(Supervised {
                 inner,
                 location: location.to_owned(),
-                cluster_id: node.member.cluster_id.clone(),
+                cluster_id: cluster.record.cluster_id.clone(),
                 limit: ANSWER_TIMEOUT,
             })
         };
         match entry {
             TargetSpec::S3(bucket) => {
-                let opened = credentials(node, name, bucket)
+                let opened = credentials(cluster, name, bucket)
                     .and_then(|found| open_s3(bucket, found))
                     .map(|opened| supervised(opened, entry.location()));
                 targets.insert(0, target(name.clone(), true, opened));
             }
             TargetSpec::Directory(directory) if !directory.all_hosts => {
                 let established = share.as_ref().map(|(_, flag)| Arc::clone(flag));
-                let opened = open_directory(node, &directory.directory, established);
+                let opened = open_directory(cluster, &directory.directory, established);
                 targets.push(target(name.clone(), true, Ok(Arc::new(opened))));
             }
             TargetSpec::Directory(directory) => {
@@ -150,11 +154,11 @@ pub(crate) fn open_targets(node: &Node, spec: &BackupSpec) -> Vec<BackupTarget> 
                 for host in
                     hosts.filter(|host| host.role == Role::ControlPlane && host.removal.is_none())
                 {
-                    let own = host.id == node.member.host_id;
+                    let own = host.id == cluster.record.host_id;
                     let found: Arc<dyn Target> = if own {
-                        Arc::new(open_directory(node, &directory.directory, None))
+                        Arc::new(open_directory(cluster, &directory.directory, None))
                     } else {
-                        supervised(Arc::new(PeerCopies::new(node, host, name)), &host.name)
+                        supervised(Arc::new(PeerCopies::new(cluster, host, name)), &host.name)
                     };
                     targets.push(target(format!("{name}@{}", host.name), own, Ok(found)));
                 }
@@ -162,30 +166,30 @@ pub(crate) fn open_targets(node: &Node, spec: &BackupSpec) -> Vec<BackupTarget> 
         }
     }
     for target in &targets {
-        target.update_share(node);
+        target.update_share(cluster);
     }
     targets
 }
 
 /// A directory target on this host.
 pub(crate) fn open_directory(
-    node: &Node,
+    cluster: &Cluster,
     path: &str,
     established: Option<Arc<AtomicBool>>,
 ) -> Directory {
     Directory::new(path).with_safeguards(Safeguards {
-        cluster_id: node.member.cluster_id.clone(),
-        reserve: reserve(node),
+        cluster_id: cluster.record.cluster_id.clone(),
+        reserve: reserve(cluster),
         established,
         fstab: "/etc/fstab".into(),
     })
 }
 
 /// The space that backups leave to this host's etcd.
-pub(super) fn reserve(node: &Node) -> Reserve {
-    let spec = node.state().readable_spec();
+pub(super) fn reserve(cluster: &Cluster) -> Reserve {
+    let spec = cluster.state().readable_spec();
     Reserve {
-        etcd_directory: node.config.data("etcd"),
+        etcd_directory: cluster.config.data("etcd"),
         quota_bytes: spec.map_or(0, |spec| etcd_quota_bytes(&spec)),
     }
 }
@@ -200,14 +204,14 @@ pub(crate) fn credentials_name(target: &str) -> String {
 /// # Errors
 /// None are stored.
 pub(crate) fn credentials(
-    node: &Node,
+    cluster: &Cluster,
     name: &str,
     bucket: &S3Spec,
 ) -> Result<S3Credentials, AgentError> {
     if bucket.instance_credentials {
         return Ok(S3Credentials::Instance);
     }
-    let (state, secret) = (node.state(), credentials_name(name));
+    let (state, secret) = (cluster.state(), credentials_name(name));
     if !state.secrets.contains_key(&secret) {
         let advice = format!("run `khactl backup credentials set {name} -f FILE`");
         return Err(AgentError::new(
@@ -217,7 +221,7 @@ pub(crate) fn credentials(
             advice,
         ));
     }
-    let text = issue::secret(&state, &node.sealing(), &secret)?;
+    let text = issue::secret(&state, &cluster.sealing(), &secret)?;
     parse_credentials(&String::from_utf8_lossy(&text))
 }
 

@@ -20,7 +20,9 @@ use tonic::transport::Channel;
 use super::{IMPORT_LOCALLY_ADVICE, RequiredBundle, fetched, former, write_blocker};
 use crate::error::AgentError;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
+use crate::state::views::Views;
 use crate::time;
 
 const CONTEXT: &str = "fetch the bundle from the other hosts";
@@ -35,54 +37,58 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How often an existing bundle is rechecked. An applied Raft entry also wakes the loop.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let stopping = agent.tasks.stopping();
-    let (node, digests) = (Arc::clone(node), agent.digests.clone());
+    let (member, digests) = (Arc::clone(member), agent.digests.clone());
     agent.tasks.spawn("fetch the bundle", async move {
         tokio::select! {
-            () = run(&node, &digests) => {}
+            () = run(&member, &digests) => {}
             () = stopping => {}
         }
     });
 }
 
-async fn run(node: &Node, digests: &DigestCache) {
-    let mut applied = node.raft.applied();
+async fn run(member: &Member, digests: &DigestCache) {
+    let mut applied = member.cluster.raft.applied();
     loop {
         applied.borrow_and_update();
-        let state = node.state();
-        let outcome = ensure_bundles(node, &state, digests).await;
+        let state = member.cluster.state();
+        let outcome = ensure_bundles(member, &state, digests).await;
         let verified = outcome
             .as_ref()
             .map_or_else(|_| String::new(), Clone::clone);
-        if node.next_bundle.send_replace(verified.clone()) != verified {
-            node.changed.notify_one();
+        if member.views.next_bundle.send_replace(verified.clone()) != verified {
+            member.wakeups.host.notify_one();
         }
-        if node.confirmed.load(Ordering::Acquire) {
-            former::prune(&node.config, &node.state()).await;
+        if member.cluster.confirmed.load(Ordering::Acquire) {
+            former::prune(&member.cluster.config, &member.cluster.state()).await;
         }
         let problem = outcome
             .and(check_manifest(&state, digests).await)
             .err()
-            .map(|error| crate::error::problem(&node.member.host_name, &error));
+            .map(|error| crate::error::problem(&member.cluster.record.host_name, &error));
         let pause = if problem.is_some() {
             RETRY_INTERVAL
         } else {
             POLL_INTERVAL
         };
-        publish_problem(node, problem);
+        publish_problem(&member.views, problem);
         let _ = tokio::time::timeout(pause, applied.changed()).await;
     }
 }
 
 /// Fetches missing bundles. Returns the directory of the upgrade's verified bundle, or an empty string without an upgrade.
 async fn ensure_bundles(
-    node: &Node,
+    member: &Member,
     state: &ClusterState,
     digests: &DigestCache,
 ) -> Result<String, AgentError> {
     let upgrade = state.upgrades.current.as_ref().filter(|upgrade| {
-        let runs_it = |component| state.upgraded(node.member.host_id, component).is_some();
+        let runs_it = |component| {
+            state
+                .upgraded(member.cluster.record.host_id, component)
+                .is_some()
+        };
         upgrade.goal != Stage::Old || ComponentName::ALL.into_iter().any(runs_it)
     });
     for wanted in RequiredBundle::of_state(state)
@@ -90,9 +96,9 @@ async fn ensure_bundles(
         .chain(upgrade.and(RequiredBundle::of_upgrade(state)))
     {
         if wanted.manifest().await.is_none() {
-            fetch(node, &wanted).await?;
+            fetch(&member.cluster, &wanted).await?;
             tracing::info!(directory = %wanted.directory.display(), "the bundle is available");
-            node.changed.notify_one();
+            member.wakeups.host.notify_one();
         }
     }
     let Some(to) = upgrade.and(state.upgrade_target()) else {
@@ -150,8 +156,8 @@ async fn check_manifest(state: &ClusterState, digests: &DigestCache) -> Result<(
 }
 
 /// Publishes a problem to its watchers, and logs it when it changes.
-fn publish_problem(node: &Node, problem: Option<Problem>) {
-    node.bundle_problem.send_if_modified(|known| {
+fn publish_problem(views: &Views, problem: Option<Problem>) {
+    views.bundle_problem.send_if_modified(|known| {
         if *known == problem {
             return false;
         }
@@ -164,7 +170,7 @@ fn publish_problem(node: &Node, problem: Option<Problem>) {
 }
 
 /// Tries each member in turn, starting with the leader, which is the most likely to have the bundle.
-async fn fetch(node: &Node, wanted: &RequiredBundle) -> Result<(), AgentError> {
+async fn fetch(cluster: &Cluster, wanted: &RequiredBundle) -> Result<(), AgentError> {
     if let Some(why) = write_blocker(&wanted.directory) {
         let cause = format!("{} does not exist, and {why}", wanted.directory.display());
         return Err(AgentError::new(
@@ -196,18 +202,18 @@ async fn fetch(node: &Node, wanted: &RequiredBundle) -> Result<(), AgentError> {
             wanted.directory.display()
         )));
     };
-    let leader = node.leader_address();
-    let mut members: Vec<(String, SocketAddr)> = node
+    let leader = cluster.leader_address();
+    let mut members: Vec<(String, SocketAddr)> = cluster
         .state()
         .hosts
         .values()
-        .filter(|host| host.id != node.member.host_id)
+        .filter(|host| host.id != cluster.record.host_id)
         .map(|host| (host.name.clone(), host.agent_address()))
         .collect();
     members.sort_by_key(|(_, address)| Some(*address) != leader);
     let mut why = Vec::new();
     for (name, address) in &members {
-        match fetch_from(node, wanted, *address).await {
+        match fetch_from(cluster, wanted, *address).await {
             Ok(()) => return Ok(()),
             Err(reason) => why.push(format!("{name}: {reason}")),
         }
@@ -227,12 +233,12 @@ async fn fetch(node: &Node, wanted: &RequiredBundle) -> Result<(), AgentError> {
 
 /// Fetches the bundle from one member, resuming any partial download from another.
 async fn fetch_from(
-    node: &Node,
+    cluster: &Cluster,
     wanted: &RequiredBundle,
     address: SocketAddr,
 ) -> Result<(), String> {
     // Use a separate connection: a 130 MB binary would delay Raft heartbeats on the shared one.
-    let channel = node.peers.dedicated_channel(address);
+    let channel = cluster.peers.dedicated_channel(address);
     let mut client = BundleClient::new(channel);
     let text = client
         .describe(time::within(
@@ -257,7 +263,7 @@ async fn fetch_from(
     }
     let target = wanted.directory.clone();
     let staging = blocking(move || Staging::begin(&target, &text)).await?;
-    fetched::record(&node.config, &wanted.directory, staging.path(FETCHED))
+    fetched::record(&cluster.config, &wanted.directory, staging.path(FETCHED))
         .await
         .map_err(|error| chain(&error))?;
     let staging = Arc::new(staging);

@@ -43,10 +43,11 @@ use crate::service::peer::PeerService;
 use crate::service::{alerts, metrics};
 use crate::state::addresses::Announced;
 use crate::state::agent::{Agent, StartRequest};
+use crate::state::cluster::{Cluster, raft_error};
 use crate::state::local_store::identity_lost;
 use crate::state::machine::ClusterMachine;
 use crate::state::member::Member;
-use crate::state::node::{Node, raft_error};
+use crate::state::member_record::MemberRecord;
 use crate::time::{boot_ms, pause};
 use crate::vip::clients;
 use crate::vip::transfer::hand_leadership_over;
@@ -140,8 +141,8 @@ pub(super) async fn resume(
     match start_from_disk(agent, configured).await {
         Err(damage) if quarantine::is_damage(&damage) => {
             // Adopt the running components, so that a shutdown or a reset can stop them.
-            if let Ok(Some(member)) = agent.store.member().await {
-                adopt(agent, &member.cluster_id).await?;
+            if let Ok(Some(record)) = agent.store.member_record().await {
+                adopt(agent, &record.cluster_id).await?;
             }
             quarantine::spawn(agent, configured, damage);
             Ok(())
@@ -179,10 +180,10 @@ pub(super) async fn start_from_disk(
         return Ok(());
     }
     agent.store.restore_identity().await?;
-    if let Some(mut member) = agent.store.member().await? {
-        let moved = address::changed(member.address, configured);
-        member.address = moved.unwrap_or(member.address);
-        start_member(agent, member, moved.is_some()).await?;
+    if let Some(mut record) = agent.store.member_record().await? {
+        let moved = address::changed(record.address, configured);
+        record.address = moved.unwrap_or(record.address);
+        start_member(agent, record, moved.is_some()).await?;
     }
     Ok(())
 }
@@ -193,9 +194,9 @@ pub(super) fn serve_start_requests(agent: &Arc<Agent>, mut requests: mpsc::Recei
     let stopping = tasks.stopping();
     tasks.spawn("start a member", async move {
         let serve = async {
-            while let Some((member, answer)) = requests.recv().await {
+            while let Some((record, answer)) = requests.recv().await {
                 // The member keeps running even if the requester has been cancelled.
-                let _ = answer.send(start_member(&agent, member, false).await);
+                let _ = answer.send(start_member(&agent, record, false).await);
             }
         };
         tokio::select! {
@@ -211,9 +212,9 @@ pub(super) fn serve_start_requests(agent: &Arc<Agent>, mut requests: mpsc::Recei
 /// The store, the certificate or the port cannot be used.
 async fn start_member(
     agent: &Arc<Agent>,
-    member: Member,
+    record: MemberRecord,
     moved: bool,
-) -> Result<Arc<Node>, AgentError> {
+) -> Result<Arc<Member>, AgentError> {
     let context = "start as a member";
     let files = agent.store.tls().await?;
     let net = |error: crate::net::NetError| {
@@ -230,28 +231,28 @@ async fn start_member(
     })?;
     let sealing = agent.store.sealing_key().await?;
     let listener = TlsListener::bind(
-        SocketAddr::new(member.address, khactl_model::AGENT_PORT),
+        SocketAddr::new(record.address, khactl_model::AGENT_PORT),
         &live,
     )
     .await
     .map_err(net)?;
     let peers = Peers::new(Arc::clone(&live));
     peers.set_members(
-        member
+        record
             .contacts
             .iter()
             .map(|contact| (contact.address, contact.name.clone())),
     );
     let mut config = khactl_raft::Config::new(
-        member.host_id,
-        member.cluster_id.clone(),
+        record.host_id,
+        record.cluster_id.clone(),
         agent.config.data("raft"),
-        member.raft.heartbeat_ms,
-        (member.raft.election_min_ms, member.raft.election_max_ms),
+        record.raft.heartbeat_ms,
+        (record.raft.election_min_ms, record.raft.election_max_ms),
     );
     config.has_store = agent.store.has_store().await?;
     let is_first = !config.has_store;
-    adopt(agent, &member.cluster_id).await?;
+    adopt(agent, &record.cluster_id).await?;
     let machine = Arc::new(Replica::new(ClusterMachine::default()));
     let announced = Arc::default();
     let dial = Arc::new(PeersDial {
@@ -263,7 +264,7 @@ async fn start_member(
         if !error.is_damage() {
             return raft_error(context, &error);
         }
-        let name = &member.host_name;
+        let name = &record.host_name;
         let advice = format!(
             "`khactl status` on another host shows whether it is being repaired; if it cannot be, run \
              `khactl remove {name} --force` there, and only once that has succeeded, `khactl reset --force` and `khactl join` \
@@ -275,34 +276,34 @@ async fn start_member(
     if is_first {
         agent.store.save_has_store().await?;
     }
-    let mut node = Node::new(
+    let mut cluster = Cluster::new(
         Arc::clone(&agent.config),
-        member,
+        record,
         raft,
         machine,
         peers,
         sealing,
         CertFacts::from_pem(&files.cert_pem).map_or(0, |facts| facts.restored_at_ms()),
     );
-    node.announced = announced;
-    let node = Arc::new(node);
-    serve_agents(agent, &node, listener);
-    follow_members(agent, &node);
-    membership::spawn(agent, &node);
-    watch_consensus(agent, &node);
-    if node.raft.is_rejoining() {
-        start_loops_when_caught_up(agent, &node, live, moved);
+    cluster.announced = announced;
+    let member = Arc::new(Member::new(cluster));
+    serve_agents(agent, &member, listener);
+    follow_members(agent, &member);
+    membership::spawn(agent, &member);
+    watch_consensus(agent, &member.cluster);
+    if member.cluster.raft.is_rejoining() {
+        start_loops_when_caught_up(agent, &member, live, moved);
     } else {
-        address::spawn(agent, &node, moved);
-        start_loops(agent, &node, live);
+        address::spawn(agent, &member, moved);
+        start_loops(agent, &member, live);
     }
-    Ok(node)
+    Ok(member)
 }
 
 /// A new store replays the cluster's whole history. The loops wait for that, or they would reconcile towards an outdated state.
 fn start_loops_when_caught_up(
     agent: &Arc<Agent>,
-    node: &Arc<Node>,
+    member: &Arc<Member>,
     live: Arc<LiveCertificate>,
     moved: bool,
 ) {
@@ -315,14 +316,16 @@ fn start_loops_when_caught_up(
     let rejoining = AgentError::new(codes::HOST_REPAIRING, "start as a member", cause, advice);
     agent.damage.send_replace(Some(rejoining));
     let stopping = agent.tasks.stopping();
-    let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
+    let (tasks, agent, member) = (&agent.tasks, Arc::clone(agent), Arc::clone(member));
     tasks.spawn("catch up", async move {
         let catch_up = async {
-            while node.barrier().await.is_err() || node.raft.finish_rejoining().is_err() {
+            while member.cluster.barrier().await.is_err()
+                || member.cluster.raft.finish_rejoining().is_err()
+            {
                 pause(Duration::from_millis(100)).await;
             }
-            address::spawn(&agent, &node, moved);
-            start_loops(&agent, &node, live);
+            address::spawn(&agent, &member, moved);
+            start_loops(&agent, &member, live);
         };
         tokio::select! {
             () = catch_up => {}
@@ -332,60 +335,60 @@ fn start_loops_when_caught_up(
     });
 }
 
-fn start_loops(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>) {
-    takeover::spawn(agent, node);
-    host_loop::spawn(agent, node);
-    etcd_loop::spawn(agent, node);
-    leader_loop::spawn(agent, node);
-    own_files::spawn(agent, node);
-    own_steps::spawn(agent, node);
-    placement_loop::spawn(agent, node);
-    endpoints::spawn(agent, node);
-    clients::spawn(agent, node);
-    workloads::spawn(agent, node);
-    rotation::spawn(agent, node);
-    bundle::spawn(agent, node);
-    runner::spawn(agent, node);
-    recorder::spawn(agent, node);
-    alerts::spawn(agent, node);
-    metrics::serve_remote(agent, node, Arc::clone(&live));
-    renewal::spawn(agent, node, live);
-    confirm(agent, node);
-    agent.set_node(node);
+fn start_loops(agent: &Arc<Agent>, member: &Arc<Member>, live: Arc<LiveCertificate>) {
+    takeover::spawn(agent, member);
+    host_loop::spawn(agent, member);
+    etcd_loop::spawn(agent, member);
+    leader_loop::spawn(agent, member);
+    own_files::spawn(agent, member);
+    own_steps::spawn(agent, member);
+    placement_loop::spawn(agent, &member.cluster);
+    endpoints::spawn(agent, member);
+    clients::spawn(agent, &member.cluster);
+    workloads::spawn(agent, member);
+    rotation::spawn(agent, member);
+    bundle::spawn(agent, member);
+    runner::spawn(agent, member);
+    recorder::spawn(agent, member);
+    alerts::spawn(agent, member);
+    metrics::serve_remote(agent, &member.cluster, Arc::clone(&live));
+    renewal::spawn(agent, member, live);
+    confirm(agent, member);
+    agent.set_member(member);
     tracing::info!(
-        host = node.member.host_name,
-        cluster = node.member.cluster_name,
-        id = node.member.host_id,
+        host = member.cluster.record.host_name,
+        cluster = member.cluster.record.cluster_name,
+        id = member.cluster.record.host_id,
         "started as a member"
     );
 }
 
-fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
-    let guard_node = Arc::clone(node);
+fn serve_agents(agent: &Arc<Agent>, member: &Arc<Member>, listener: TlsListener) {
+    let cluster = Arc::clone(&member.cluster);
     let for_hosts = move |request: tonic::Request<()>| {
-        require_member(&guard_node, &request)?;
+        require_member(&cluster, &request)?;
         Ok(request)
     };
     // Interceptors authenticate before a message is read. A client without a certificate can only call `Enrol`, with small messages.
     let routes = user_routes(agent)
         .add_service(InterceptedService::new(
-            node.raft.service(),
+            member.cluster.raft.service(),
             for_hosts.clone(),
         ))
         .add_service(InterceptedService::new(
-            PeerServer::new(PeerService::new(Arc::clone(node))),
+            PeerServer::new(PeerService::new(Arc::clone(member))),
             for_hosts.clone(),
         ))
         .add_service(InterceptedService::new(
-            BackupCopiesServer::new(BackupCopiesService::new(Arc::clone(node))),
+            BackupCopiesServer::new(BackupCopiesService::new(Arc::clone(&member.cluster))),
             for_hosts.clone(),
         ))
         .add_service(InterceptedService::new(
-            BundleServer::new(BundleService::new(Arc::clone(node))),
+            BundleServer::new(BundleService::new(Arc::clone(&member.cluster))),
             for_hosts,
         ))
         .add_service(
-            EnrolServer::new(EnrolService::new(Arc::clone(node)))
+            EnrolServer::new(EnrolService::new(Arc::clone(member)))
                 .max_decoding_message_size(ENROL_BYTES_MAX),
         );
     let stopping = agent.tasks.stopping();
@@ -397,23 +400,23 @@ fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
 }
 
 /// Keeps the known peers equal to the cluster's hosts, and wakes the loops at every entry.
-fn follow_members(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let node = Arc::clone(node);
+fn follow_members(agent: &Arc<Agent>, member: &Arc<Member>) {
+    let member = Arc::clone(member);
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("follow the log", async move {
-        let mut applied = node.raft.applied();
+        let mut applied = member.cluster.raft.applied();
         let mut known = Vec::new();
         let follow = async {
             loop {
                 applied.borrow_and_update();
-                let hosts = node.machine.read(|m| members_of(m.state()));
+                let hosts = member.cluster.replica.read(|m| members_of(m.state()));
                 if !hosts.is_empty() && hosts != known {
-                    node.peers.set_members(hosts.clone());
+                    member.cluster.peers.set_members(hosts.clone());
                     known = hosts;
                 }
-                node.changed.notify_one();
-                node.vip_changed.notify_one();
-                node.cluster_changed.notify_one();
+                member.wakeups.host.notify_one();
+                member.wakeups.vip.notify_one();
+                member.wakeups.leader.notify_one();
                 if applied.changed().await.is_err() {
                     return;
                 }
@@ -428,19 +431,19 @@ fn follow_members(agent: &Arc<Agent>, node: &Arc<Node>) {
 
 /// Performs one quorum read. The local state may be stale, and the VIP lease participates only in a confirmed epoch (docs/lease.md,
 /// A8).
-fn confirm(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let node = Arc::clone(node);
+fn confirm(agent: &Arc<Agent>, member: &Arc<Member>) {
+    let member = Arc::clone(member);
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("confirm the state", async move {
         let confirm = async {
-            while node.barrier().await.is_err() {
-                if node.membership.removed().is_some() {
+            while member.cluster.barrier().await.is_err() {
+                if member.membership.removed().is_some() {
                     return;
                 }
                 crate::time::pause(Duration::from_millis(100)).await;
             }
-            node.confirmed.store(true, Ordering::Release);
-            node.vip_changed.notify_one();
+            member.cluster.confirmed.store(true, Ordering::Release);
+            member.wakeups.vip.notify_one();
         };
         tokio::select! {
             () = confirm => {}
@@ -451,12 +454,12 @@ fn confirm(agent: &Arc<Agent>, node: &Arc<Node>) {
 
 /// Exits khad if Raft stops, for example after a disk failure, because Raft cannot restart within the process. The supervisor restarts
 /// khad while the components keep running.
-fn watch_consensus(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let node = Arc::clone(node);
+fn watch_consensus(agent: &Arc<Agent>, cluster: &Arc<Cluster>) {
+    let cluster = Arc::clone(cluster);
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("watch consensus", async move {
         tokio::select! {
-            why = node.raft.stopped() => {
+            why = cluster.raft.stopped() => {
                 tracing::error!(%why, "Raft stopped; khad is exiting and must be restarted");
                 std::process::exit(70);
             }
@@ -467,12 +470,12 @@ fn watch_consensus(agent: &Arc<Agent>, node: &Arc<Node>) {
 
 /// Shuts down gracefully: transfers leadership, stops the services, then closes the store. The components and the VIP are unaffected.
 pub(super) async fn stop(agent: &Agent) {
-    if let Some(node) = agent.node() {
-        hand_leadership_over(&node).await;
+    if let Some(member) = agent.member() {
+        hand_leadership_over(&member.cluster).await;
     }
     agent.tasks.stop(STOP_TIMEOUT).await;
-    if let Some(node) = agent.node()
-        && let Err(error) = node.raft.shutdown().await
+    if let Some(member) = agent.member()
+        && let Err(error) = member.cluster.raft.shutdown().await
     {
         tracing::warn!(error = %chain(&error), "the Raft store did not close in time");
     }

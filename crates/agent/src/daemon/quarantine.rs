@@ -14,7 +14,7 @@ use crate::lifecycle::post_removal;
 use crate::net::{self, LiveCertificate, Peers};
 use crate::state::agent::Agent;
 use crate::state::local_store::IDENTITY_LOST;
-use crate::state::member::{Contact, Member};
+use crate::state::member_record::{Contact, MemberRecord};
 use crate::state::removal::RemovalRecord;
 use crate::time;
 
@@ -83,20 +83,20 @@ async fn run(agent: &Arc<Agent>, configured: Option<IpAddr>, mut damage: AgentEr
 }
 
 struct Reporter {
-    member: Member,
+    record: MemberRecord,
     peers: Arc<Peers>,
     contacts: Vec<Contact>,
 }
 
 impl Reporter {
     async fn new(agent: &Agent) -> Option<Self> {
-        let member = agent.store.member().await.ok()??;
+        let record = agent.store.member_record().await.ok()??;
         let peers = Peers::new(LiveCertificate::new(&agent.store.tls().await.ok()?).ok()?);
         let known = agent.store.peers().await;
-        let contacts = known.unwrap_or_else(|| member.contacts.clone());
+        let contacts = known.unwrap_or_else(|| record.contacts.clone());
         peers.set_members(contacts.iter().map(|c| (c.address, c.name.clone())));
         Some(Self {
-            member,
+            record,
             peers,
             contacts,
         })
@@ -125,7 +125,7 @@ impl Reporter {
             .find(|r| r.code == codes::HOST_REMOVED)
         {
             agent.damage.send_replace(None);
-            post_removal::clean_up(agent, RemovalRecord::of(&self.member, &removed.wrong)).await;
+            post_removal::clean_up(agent, RemovalRecord::of(&self.record, &removed.wrong)).await;
             return false;
         }
         answers

@@ -21,10 +21,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::config::Config;
 use crate::error::{AgentError, host_error, problem};
 use crate::pki::issue::missing_from_state;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::state::{etcd_client, features};
 use crate::time;
 
@@ -52,10 +54,11 @@ pub(crate) fn changed(recorded: IpAddr, configured: Option<IpAddr>) -> Option<Ip
 }
 
 /// Completes a move if khad started on a new address, or if an interrupted move has left another address in the cluster state.
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, started_on_new: bool) {
-    let is_recorded_elsewhere = node
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, started_on_new: bool) {
+    let is_recorded_elsewhere = member
+        .cluster
         .host()
-        .is_some_and(|host| host.address != node.member.address);
+        .is_some_and(|host| host.address != member.cluster.record.address);
     if !started_on_new && !is_recorded_elsewhere {
         return;
     }
@@ -65,30 +68,30 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, started_on_new: bool) 
         "the components are stopping",
         "wait",
     );
-    report(node, Some(&waiting));
+    report(member, Some(&waiting));
     let stopping = agent.tasks.stopping();
-    let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
+    let (tasks, agent, member) = (&agent.tasks, Arc::clone(agent), Arc::clone(member));
     tasks.spawn("change the address", async move {
         tokio::select! {
-            () = complete(&agent, &node) => {}
+            () = complete(&agent, &member) => {}
             () = stopping => {}
         }
     });
 }
 
-async fn complete(agent: &Agent, node: &Node) {
-    tracing::info!(address = %node.member.address, "this host is moving to a new address");
-    while let Err(error) = record(agent, node).await {
-        if node.membership.removed().is_some() {
+async fn complete(agent: &Agent, member: &Member) {
+    tracing::info!(address = %member.cluster.record.address, "this host is moving to a new address");
+    while let Err(error) = record(agent, &member.cluster).await {
+        if member.membership.removed().is_some() {
             return;
         }
-        report(node, Some(&error));
+        report(member, Some(&error));
         time::pause(RETRY).await;
     }
-    report(node, None);
+    report(member, None);
     let mut logged = None;
-    while let Err(error) = finish(agent, node).await {
-        if node.membership.removed().is_some() {
+    while let Err(error) = finish(agent, &member.cluster).await {
+        if member.membership.removed().is_some() {
             return;
         }
         if logged.replace(error.cause.clone()).as_ref() != Some(&error.cause) {
@@ -96,20 +99,20 @@ async fn complete(agent: &Agent, node: &Node) {
         }
         time::pause(RETRY).await;
     }
-    tracing::info!(address = %node.member.address, "this host has moved to its new address");
+    tracing::info!(address = %member.cluster.record.address, "this host has moved to its new address");
 }
 
 /// Sets or clears the pending-move problem. The host loop starts no component while it is set.
-fn report(node: &Node, error: Option<&AgentError>) {
+fn report(member: &Member, error: Option<&AgentError>) {
     let pending = error.map(|error| {
-        let mut pending = problem(&node.member.host_name, error);
+        let mut pending = problem(&member.cluster.record.host_name, error);
         pending.text = format!(
             "the new address {} is not recorded yet: {}",
-            node.member.address, error.cause
+            member.cluster.record.address, error.cause
         );
         pending
     });
-    if node.moving.send_replace(pending.clone()) != pending
+    if member.views.moving.send_replace(pending.clone()) != pending
         && let Some(pending) = pending
     {
         tracing::warn!(
@@ -119,33 +122,33 @@ fn report(node: &Node, error: Option<&AgentError>) {
             pending.text
         );
     }
-    node.changed.notify_one();
+    member.wakeups.host.notify_one();
 }
 
-async fn record(agent: &Agent, node: &Node) -> Result<(), AgentError> {
+async fn record(agent: &Agent, cluster: &Cluster) -> Result<(), AgentError> {
     // The API server first, because it is slow to exit without etcd.
     for name in [ComponentName::KubeApiserver, ComponentName::Etcd] {
         let stopped = agent.processes.stop(name, STOP_GRACE).await;
         stopped.map_err(|error| host_error(CONTEXT, &error))?;
     }
-    let address = node.member.address;
-    let is_recorded = || node.host().is_some_and(|host| host.address == address);
+    let address = cluster.record.address;
+    let is_recorded = || cluster.host().is_some_and(|host| host.address == address);
     if is_recorded() {
         return Ok(());
     }
-    if node.raft.is_leader() {
-        return accept(node, &node.member.host_name, address).await;
+    if cluster.raft.is_leader() {
+        return accept(cluster, &cluster.record.host_name, address).await;
     }
     // The leader cannot reach this host yet, so this host does not know who leads.
-    let state = node.state();
+    let state = cluster.state();
     let others = state
         .hosts
         .values()
-        .filter(|host| host.id != node.member.host_id);
+        .filter(|host| host.id != cluster.record.host_id);
     let answers = join_all(others.map(async |host| {
         let address = address.to_string();
         let request = time::within(ANNOUNCE_TIMEOUT, v1::AnnounceAddressRequest { address });
-        let answer = node
+        let answer = cluster
             .peer(host.agent_address())
             .announce_address(request)
             .await;
@@ -165,19 +168,19 @@ async fn record(agent: &Agent, node: &Node) -> Result<(), AgentError> {
     }
 }
 
-async fn finish(agent: &Agent, node: &Node) -> Result<(), AgentError> {
-    if let Some(host) = node
+async fn finish(agent: &Agent, cluster: &Cluster) -> Result<(), AgentError> {
+    if let Some(host) = cluster
         .host()
         .filter(|host| host.etcd.stage != EtcdStage::Absent)
     {
-        update_peer_url(node, &host).await?;
+        update_peer_url(&cluster.config, &host).await?;
     }
-    agent.store.save_member(&node.member).await
+    agent.store.save_member_record(&cluster.record).await
 }
 
-async fn update_peer_url(node: &Node, host: &Host) -> Result<(), AgentError> {
+async fn update_peer_url(config: &Config, host: &Host) -> Result<(), AgentError> {
     // This host's own member, because a recovery may still be replacing the data that the others had.
-    let etcd = etcd_client::connect(&node.config, &[host.etcd_client_url()], CONTEXT)?;
+    let etcd = etcd_client::connect(config, &[host.etcd_client_url()], CONTEXT)?;
     let failed = |error| host_error(CONTEXT, &error);
     let members = etcd.member_list(true).await.map_err(failed)?;
     let url = host.etcd_peer_url();
@@ -194,11 +197,11 @@ async fn update_peer_url(node: &Node, host: &Host) -> Result<(), AgentError> {
 /// # Errors
 /// The address is unusable, the host cannot be reached there, or it still answers at its previous address.
 pub(crate) async fn accept(
-    node: &Node,
+    cluster: &Cluster,
     host_name: &str,
     address: IpAddr,
 ) -> Result<(), AgentError> {
-    let state = node.state();
+    let state = cluster.state();
     let spec = state
         .readable_spec()
         .ok_or_else(|| missing_from_state("spec"))?;
@@ -213,7 +216,7 @@ pub(crate) async fn accept(
         host_id: host.id,
         address,
     };
-    features::require(node, CONTEXT, requirement(&command)).await?;
+    features::require(cluster, CONTEXT, requirement(&command)).await?;
     let to_error = |cause: String, advice: &str| {
         Err(AgentError::new(
             codes::ADDRESS_CHANGE_REFUSED,
@@ -228,11 +231,11 @@ pub(crate) async fn accept(
             "give the host another address, set advertiseAddress in /etc/khactl/khad.yaml, and restart khad",
         );
     }
-    if host.id != node.member.host_id {
+    if host.id != cluster.record.host_id {
         let (old, new) = (host.agent_address(), SocketAddr::new(address, AGENT_PORT));
         let answers = async |at| {
             let request = time::within(PROBE_TIMEOUT, v1::VipViewRequest {});
-            node.peer(at).vip_view(request).await.is_ok()
+            cluster.peer(at).vip_view(request).await.is_ok()
         };
         match tokio::join!(answers(old), answers(new)) {
             (true, _) => {
@@ -245,15 +248,16 @@ pub(crate) async fn accept(
             (_, false) => {
                 let cause = format!(
                     "{} cannot reach {host_name} at {new}",
-                    node.member.host_name
+                    cluster.record.host_name
                 );
                 return to_error(cause, "check the routes and firewalls for the new address");
             }
-            _ => node.announced.insert(host.id, new),
+            _ => cluster.announced.insert(host.id, new),
         }
     }
-    if node.raft.is_leader() {
-        node.propose_here(&format!("host:{host_name}"), command)
+    if cluster.raft.is_leader() {
+        cluster
+            .propose_here(&format!("host:{host_name}"), command)
             .await?;
     }
     Ok(())

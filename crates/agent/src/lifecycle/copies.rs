@@ -8,31 +8,32 @@ use khactl_plan::maintenance::copies::{Copies, copy_of};
 use khactl_proto::v1;
 use std::time::Duration;
 
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::status::cluster_status;
 use crate::time;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of each voter's data; empty in external mode.
-pub(crate) async fn survey(node: &Node) -> Copies {
-    let state = node.state();
+pub(crate) async fn survey(member: &Member) -> Copies {
+    let state = member.cluster.state();
     if !state.runs_etcd() {
         return Copies::new();
     }
     let others = state
         .hosts
         .values()
-        .filter(|host| host.id != node.member.host_id);
-    let answers = join_all(others.map(|host| status_of(node, host))).await;
-    let mut statuses = vec![cluster_status::local(node)];
+        .filter(|host| host.id != member.cluster.record.host_id);
+    let answers = join_all(others.map(|host| status_of(&member.cluster, host))).await;
+    let mut statuses = vec![cluster_status::local(member)];
     statuses.extend(answers.into_iter().flatten());
     let copy = |host: &Host| (host.name.clone(), copy_of(&host.name, &statuses));
     voters(&state).into_iter().map(copy).collect()
 }
 
-async fn status_of(node: &Node, host: &Host) -> Option<ClusterStatus> {
-    let mut peer = node.peer(host.agent_address());
+async fn status_of(cluster: &Cluster, host: &Host) -> Option<ClusterStatus> {
+    let mut peer = cluster.peer(host.agent_address());
     let call = peer.status(time::within(ANSWER_TIMEOUT, v1::StatusRequest {}));
     let answer = tokio::time::timeout(ANSWER_TIMEOUT, call)
         .await

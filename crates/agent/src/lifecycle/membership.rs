@@ -18,7 +18,8 @@ use crate::error::AgentError;
 use crate::lifecycle::post_removal;
 use crate::net;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::state::removal::{REJOIN_ADVICE, RemovalRecord};
 use crate::time;
 
@@ -35,15 +36,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// `PermissionDenied` if the caller is not a host; KHA3021 if it was removed.
-pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<String, Status> {
+pub(crate) fn require_member<T>(cluster: &Cluster, request: &Request<T>) -> Result<String, Status> {
     let name = net::require_host(request)?;
     let caller = net::caller(request);
-    if caller.restored_at_ms != node.restored_at_ms {
-        return Err(of_another_incarnation(node, &name, caller.restored_at_ms).into());
+    if caller.restored_at_ms != cluster.restored_at_ms {
+        return Err(of_another_incarnation(cluster, &name, caller.restored_at_ms).into());
     }
     let key_pin = caller.key_pin.unwrap_or_default();
-    let removed = node
-        .machine
+    let removed = cluster
+        .replica
         .read(|machine| machine.state().removed_by_key(&key_pin).cloned());
     match removed {
         None => Ok(name),
@@ -53,7 +54,7 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
             format!(
                 "{} was removed from cluster {} at {}",
                 host.name,
-                node.member.cluster_name,
+                cluster.record.cluster_name,
                 crate::time::wall_text(host.at_ms)
             ),
             REJOIN_ADVICE,
@@ -63,18 +64,19 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
 }
 
 /// Rejects a call between the clusters from before and after a restore on a clean host. Only hosts of the earlier one get `REMOVED`.
-fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> AgentError {
-    let (context, cluster) = (
+fn of_another_incarnation(cluster: &Cluster, name: &str, restored_at_ms: i64) -> AgentError {
+    let (context, cluster_name) = (
         "handle a request from another agent",
-        &node.member.cluster_name,
+        &cluster.record.cluster_name,
     );
-    let at = time::utc_text(restored_at_ms.max(node.restored_at_ms));
-    if restored_at_ms < node.restored_at_ms {
-        let cause = format!("cluster {cluster} was restored without {name} at {at}");
+    let at = time::utc_text(restored_at_ms.max(cluster.restored_at_ms));
+    if restored_at_ms < cluster.restored_at_ms {
+        let cause = format!("cluster {cluster_name} was restored without {name} at {at}");
         return AgentError::new(codes::HOST_REMOVED, context, cause, REJOIN_ADVICE);
     }
-    let cause =
-        format!("this host belonged to cluster {cluster} before the cluster was restored at {at}");
+    let cause = format!(
+        "this host belonged to cluster {cluster_name} before the cluster was restored at {at}"
+    );
     AgentError::new(
         codes::CALLER_NOT_MEMBER,
         context,
@@ -87,18 +89,18 @@ fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> Agent
 ///
 /// # Errors
 /// Neither happened within 15 seconds.
-pub(crate) async fn was_removed(node: &Node) -> Result<bool, AgentError> {
+pub(crate) async fn was_removed(member: &Member) -> Result<bool, AgentError> {
     let deadline = khactl_sys::clock::boottime() + ANSWER_TIMEOUT;
     loop {
-        let answer = node.barrier().await;
-        if node.membership.removed().is_some() {
+        let answer = member.cluster.barrier().await;
+        if member.membership.removed().is_some() {
             return Ok(true);
         }
         match answer {
             Ok(()) => return Ok(false),
             Err(error) if khactl_sys::clock::boottime() >= deadline => return Err(error),
             Err(_) => {
-                node.membership.request_check();
+                member.membership.request_check();
                 time::pause(RETRY_INTERVAL).await;
             }
         }
@@ -107,9 +109,9 @@ pub(crate) async fn was_removed(node: &Node) -> Result<bool, AgentError> {
 
 /// Probes peers while this host has lost contact or is being removed, and starts the cleanup once it is removed. It also probes
 /// periodically, because hosts that were removed together and return together are still in contact with each other.
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let stopping = agent.tasks.stopping();
-    let (agent, node) = (Arc::clone(agent), Arc::clone(node));
+    let (agent, member) = (Arc::clone(agent), Arc::clone(member));
     let tasks = Arc::clone(&agent);
     tasks
         .tasks
@@ -117,12 +119,16 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
             let watch = async {
                 let mut probes = 0_usize;
                 for round in 0_usize.. {
-                    if let Some(why) = node.membership.removed() {
-                        post_removal::clean_up(&agent, RemovalRecord::of(&node.member, why)).await;
+                    if let Some(why) = member.membership.removed() {
+                        post_removal::clean_up(
+                            &agent,
+                            RemovalRecord::of(&member.cluster.record, why),
+                        )
+                        .await;
                     } else if round.is_multiple_of(UNCONDITIONAL_PROBE_TICKS)
-                        || may_be_removed(&node)
+                        || may_be_removed(&member)
                     {
-                        probe_peer(&node, probes).await;
+                        probe_peer(&member, probes).await;
                         probes += 1;
                     }
                     time::pause(PROBE_INTERVAL).await;
@@ -136,29 +142,38 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
 }
 
 /// A host that was removed from the Raft group sees no leader.
-fn may_be_removed(node: &Node) -> bool {
-    !node.membership.has_leader_contact()
-        || node.raft.leader().is_none()
-        || node.host().is_none_or(|host| host.removal.is_some())
+fn may_be_removed(member: &Member) -> bool {
+    !member.membership.has_leader_contact()
+        || member.cluster.raft.leader().is_none()
+        || member
+            .cluster
+            .host()
+            .is_none_or(|host| host.removal.is_some())
 }
 
 /// Probes the peers round-robin, because the last known leader may be permanently lost.
-async fn probe_peer(node: &Node, round: usize) {
-    let state = node.state();
+async fn probe_peer(member: &Member, round: usize) {
+    let state = member.cluster.state();
     let mut others: Vec<_> = state
         .hosts
         .values()
-        .filter(|host| host.id != node.member.host_id)
+        .filter(|host| host.id != member.cluster.record.host_id)
         .map(Host::agent_address)
         .collect();
     if others.is_empty() {
-        others = node.member.contacts.iter().map(|c| c.address).collect();
+        others = member
+            .cluster
+            .record
+            .contacts
+            .iter()
+            .map(|c| c.address)
+            .collect();
     }
     let Some(address) = others.get(round % others.len().max(1)) else {
         return;
     };
     let call = time::within(PROBE_TIMEOUT, v1::BarrierRequest {});
-    if let Err(status) = node.peer(*address).barrier(call).await {
-        node.membership.record_failure(&status);
+    if let Err(status) = member.cluster.peer(*address).barrier(call).await {
+        member.membership.record_failure(&status);
     }
 }

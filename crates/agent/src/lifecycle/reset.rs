@@ -59,10 +59,13 @@ const STOP_ORDER: [ComponentName; 5] = [
 
 /// A warning if a reset may delete the last intact copy of the cluster's etcd data.
 pub(crate) async fn warning(agent: &Agent) -> Option<String> {
-    let node = agent
-        .node()
+    let member = agent
+        .member()
         .filter(|_| agent.post_removal.known().is_none())?;
-    reset_warning(&copies::survey(&node).await, &node.member.host_name)
+    reset_warning(
+        &copies::survey(&member).await,
+        &member.cluster.record.host_name,
+    )
 }
 
 /// Checks whether this host may be reset, using the running agent's state.
@@ -71,7 +74,7 @@ pub(crate) async fn warning(agent: &Agent) -> Option<String> {
 /// Without `force`: the host is one of several in a cluster that is running or unreachable. A partitioned host cannot distinguish
 /// itself from the last surviving one.
 pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> {
-    let Some(node) = agent.node() else {
+    let Some(member) = agent.member() else {
         if !force && agent.damage.borrow().is_some() {
             return Err(membership_unknown(
                 "this host is a damaged member of a cluster",
@@ -82,22 +85,26 @@ pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> 
     if force || agent.post_removal.known().is_some() {
         return Ok(());
     }
-    let alone = node.state().hosts.len() < 2;
+    let alone = member.cluster.state().hosts.len() < 2;
     // A host that has just joined has no hosts in its state yet, but is not alone.
     if alone
-        && (node.member.is_bootstrap_host()
-            || node.state().hosts.contains_key(&node.member.host_name))
+        && (member.cluster.record.is_bootstrap_host()
+            || member
+                .cluster
+                .state()
+                .hosts
+                .contains_key(&member.cluster.record.host_name))
     {
         return Ok(());
     }
-    let removed = membership::was_removed(&node).await.map_err(|error| {
+    let removed = membership::was_removed(&member).await.map_err(|error| {
         membership_unknown(&format!(
             "this host is a member of cluster {}, and a majority of its hosts does not respond ({})",
-            node.member.cluster_name, error.cause
+            member.cluster.record.cluster_name, error.cause
         ))
     })?;
-    let state = node.state();
-    let name = &node.member.host_name;
+    let state = member.cluster.state();
+    let name = &member.cluster.record.host_name;
     if removed || !state.hosts.contains_key(name) {
         return Ok(());
     }
@@ -117,7 +124,7 @@ pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> 
         format!(
             "{name} is one of {hosts} hosts of the running cluster {}. After a reset it would remain an unreachable \
              member: the other {rest} could tolerate {} more host failures, and no host with its name could join",
-            node.member.cluster_name,
+            member.cluster.record.cluster_name,
             rest.saturating_sub(hosts / 2 + 1)
         ),
         "run `khactl leave` first; or use `--force`, then run `khactl remove` for this host on another host",

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time::pause;
 use crate::vip::transfer;
 
@@ -55,10 +55,10 @@ pub(crate) async fn shut_down(agent: &Agent) -> Result<(), AgentError> {
         .facts()
         .get(&ComponentName::KubeApiserver)
         .is_some_and(|process| process.running);
-    if let Some(node) = agent.node().filter(|_| serves) {
+    if let Some(member) = agent.member().filter(|_| serves) {
         agent.shutting_down.store(true, Ordering::Relaxed);
-        node.changed.notify_one();
-        let drained = tokio::time::timeout(DRAIN_TIMEOUT, drain(&node))
+        member.wakeups.host.notify_one();
+        let drained = tokio::time::timeout(DRAIN_TIMEOUT, drain(&member.cluster))
             .await
             .is_ok();
         tracing::info!(
@@ -70,11 +70,11 @@ pub(crate) async fn shut_down(agent: &Agent) -> Result<(), AgentError> {
 }
 
 /// Waits until every load balancer drains this host's API server. The host loop reports the shutdown to the leader.
-async fn drain(node: &Node) {
+async fn drain(cluster: &Cluster) {
     loop {
-        let hosts: Vec<Host> = node.state().hosts.values().cloned().collect();
-        let views = transfer::views(node, &hosts).await;
-        if is_drained(&views, &node.member.host_name) {
+        let hosts: Vec<Host> = cluster.state().hosts.values().cloned().collect();
+        let views = transfer::views(cluster, &hosts).await;
+        if is_drained(&views, &cluster.record.host_name) {
             return;
         }
         pause(POLL_INTERVAL).await;

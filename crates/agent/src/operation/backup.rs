@@ -20,7 +20,8 @@ use crate::backup::{
 use crate::error::AgentError;
 use crate::pki::issue;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 
 const CHUNK_BYTES: usize = 256 << 10;
 const PROGRESS_EVERY_BYTES: u64 = 4 << 20;
@@ -33,14 +34,14 @@ pub(crate) type EventSender = mpsc::Sender<Result<v1::BackupEvent, tonic::Status
 /// # Errors
 /// It could not be taken, or reached no target.
 pub(crate) async fn create(
-    node: &Node,
+    member: &Member,
     request: &v1::CreateBackupRequest,
     events: &EventSender,
 ) -> Result<(), AgentError> {
     let context = create::CONTEXT;
     // Prefer up-to-date keys and files, but continue on failure: a cluster without a leader still needs backups.
-    let _ = node.barrier().await;
-    let spec = managed_spec(context, &node.state())?;
+    let _ = member.cluster.barrier().await;
+    let spec = managed_spec(context, &member.cluster.state())?;
     let reported_bytes = AtomicU64::new(0);
     let progress = |done_bytes: u64, total_bytes: u64| {
         if done_bytes == total_bytes
@@ -65,9 +66,9 @@ pub(crate) async fn create(
         }
         let backup = configured(context, &spec)?;
         let stored = full::store(
-            node,
+            member,
             backup,
-            &open_targets(node, backup),
+            &open_targets(&member.cluster, backup),
             FullKind::Counted,
             &progress,
         )
@@ -93,7 +94,7 @@ pub(crate) async fn create(
         }
     };
     let out = BufWriter::with_capacity(CHUNK_BYTES, Streamed(events.clone()));
-    let taken = create::take(node, FullKind::Counted, recipients, out, &progress).await?;
+    let taken = create::take(member, FullKind::Counted, recipients, out, &progress).await?;
     let mut out = taken.out;
     // Dropping it flushes too, which blocks. An error means that the caller has gone.
     blocking(move || drop(out.flush())).await;
@@ -144,14 +145,14 @@ impl Write for Streamed {
 ///
 /// # Errors
 /// The spec has no targets.
-pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, AgentError> {
+pub(crate) async fn list(cluster: &Cluster) -> Result<Vec<Listing>, AgentError> {
     let context = "list the backups";
-    let spec = managed_spec(context, &node.state())?;
+    let spec = managed_spec(context, &cluster.state())?;
     let (targets, id) = (
-        open_targets(node, configured(context, &spec)?),
-        &node.member.cluster_id,
+        open_targets(cluster, configured(context, &spec)?),
+        &cluster.record.cluster_id,
     );
-    let (ancestors, mut reads) = (&ancestors::current(node).await, Vec::new());
+    let (ancestors, mut reads) = (&ancestors::current(cluster).await, Vec::new());
     for target in &targets {
         reads.push(async move {
             match &target.backend {
@@ -175,16 +176,17 @@ pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, AgentError> {
 /// # Errors
 /// See [`histories::delete`].
 pub(crate) async fn delete_history(
-    node: &Node,
+    cluster: &Cluster,
     request: &v1::DeleteHistoryRequest,
 ) -> Result<Vec<String>, AgentError> {
     // An outdated record of this cluster's timelines could make one of them look foreign.
-    node.barrier()
+    cluster
+        .barrier()
         .await
         .map_err(|error| error.with_context(histories::CONTEXT))?;
-    let spec = managed_spec(histories::CONTEXT, &node.state())?;
-    let targets = open_targets(node, configured(histories::CONTEXT, &spec)?);
-    histories::delete(node, &targets, &request.id, request.confirmed).await
+    let spec = managed_spec(histories::CONTEXT, &cluster.state())?;
+    let targets = open_targets(cluster, configured(histories::CONTEXT, &spec)?);
+    histories::delete(cluster, &targets, &request.id, request.confirmed).await
 }
 
 /// Runs a drill now.
@@ -193,7 +195,7 @@ pub(crate) async fn delete_history(
 /// It failed or was skipped, or there is no such target.
 pub(crate) async fn drill(
     agent: &Agent,
-    node: &Node,
+    member: &Member,
     name: &str,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
@@ -202,9 +204,9 @@ pub(crate) async fn drill(
         Progress::new(sender),
         ProgressText::default(),
     );
-    let spec = managed_spec(context, &node.state())?;
-    create::require_control_plane(context, node)?;
-    let mut targets = open_targets(node, configured(context, &spec)?);
+    let spec = managed_spec(context, &member.cluster.state())?;
+    create::require_control_plane(context, &member.cluster)?;
+    let mut targets = open_targets(&member.cluster, configured(context, &spec)?);
     targets.retain(|target| name.is_empty() || target.id.split('@').next() == Some(name));
     if targets.is_empty() {
         return Err(AgentError::new(
@@ -215,7 +217,11 @@ pub(crate) async fn drill(
         ));
     }
     let record = progress
-        .during("drill", &detail, drill::run(agent, node, &targets, &detail))
+        .during(
+            "drill",
+            &detail,
+            drill::run(agent, member, &targets, &detail),
+        )
         .await?;
     match record.result {
         DrillResult::Passed => {
@@ -245,7 +251,7 @@ pub(crate) async fn drill(
 /// # Errors
 /// They are unreadable, or the cluster's state cannot be changed.
 pub(crate) async fn set_credentials(
-    node: &Node,
+    cluster: &Cluster,
     actor: &str,
     request: &v1::SetCredentialsRequest,
 ) -> Result<(), AgentError> {
@@ -262,7 +268,7 @@ pub(crate) async fn set_credentials(
             "use the name of an S3 target in `spec.backup.targets`",
         ))
     };
-    let spec = managed_spec(context, &node.state())?;
+    let spec = managed_spec(context, &cluster.state())?;
     let known = spec
         .backup
         .as_ref()
@@ -285,16 +291,17 @@ pub(crate) async fn set_credentials(
         targets::parse_credentials(text)?;
     }
     let mut secret = issue::seal(
-        &node.sealing(),
-        &node.member.cluster_id,
+        &cluster.sealing(),
+        &cluster.record.cluster_id,
         &targets::credentials_name(name),
         text.as_bytes(),
     )?;
     if text.is_empty() {
         secret.sealed.clear();
     }
-    node.propose(actor, Command::SetSecret(secret))
+    cluster
+        .propose(actor, Command::SetSecret(secret))
         .await
         .map_err(|error| error.with_context(context))?;
-    node.barrier().await
+    cluster.barrier().await
 }

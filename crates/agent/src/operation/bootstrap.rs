@@ -107,7 +107,7 @@ impl Bootstrap {
             ));
         }
         let bootstrap = Self::generate(agent, spec, seed, host_name, address).await?;
-        let text = serde_json::to_vec(&bootstrap).expect("a founding has no foreign types");
+        let text = serde_json::to_vec(&bootstrap).expect("it has only serializable fields");
         files::write(path(agent), text, Attributes::mode(0o600))
             .await
             .map_err(|error| disk_error(&error))?;

@@ -20,9 +20,11 @@ use crate::error::AgentError;
 use crate::preflight::{
     flags, health_check, parse_spec, rollout, spec_error, spec_files, vip_change,
 };
+use crate::state::cluster::Cluster;
 use crate::state::current_spec::older_specs_in_use;
 use crate::state::features;
-use crate::state::node::Node;
+use crate::state::member::Member;
+use crate::state::member_record::MemberRecord;
 
 const CONTEXT: &str = "change the cluster's spec";
 
@@ -30,9 +32,9 @@ const CONTEXT: &str = "change the cluster's spec";
 ///
 /// # Errors
 /// No quorum answered.
-pub(crate) async fn read(node: &Node) -> Result<v1::ReadConfigResponse, AgentError> {
-    node.barrier().await?;
-    let state = node.state();
+pub(crate) async fn read(cluster: &Cluster) -> Result<v1::ReadConfigResponse, AgentError> {
+    cluster.barrier().await?;
+    let state = cluster.state();
     let revisions = state
         .specs
         .iter()
@@ -52,7 +54,7 @@ pub(crate) async fn read(node: &Node) -> Result<v1::ReadConfigResponse, AgentErr
 /// # Errors
 /// The spec is invalid, changes an immutable field, or conflicts with a concurrent change.
 pub(crate) async fn apply(
-    node: &Node,
+    member: &Member,
     actor: &str,
     request: &v1::ApplyConfigRequest,
     digests: &DigestCache,
@@ -62,9 +64,9 @@ pub(crate) async fn apply(
             .map_err(|problems| spec_error(&problems, &request.file, CONTEXT))
     };
     // Errors in the file are reported without a quorum too, but a missing prefix must come from the current state.
-    parse(&node.state())?;
-    node.barrier().await?;
-    let state = node.state();
+    parse(&member.cluster.state())?;
+    member.cluster.barrier().await?;
+    let state = member.cluster.state();
     let mut next = parse(&state)?;
     let (revision, present) = active_spec(&state)?;
     if request.based_on != 0 && request.based_on != revision {
@@ -88,7 +90,7 @@ pub(crate) async fn apply(
         };
         next = next.with_security(security);
     }
-    let rehearsal_note = keep_rehearsal(node, &state, &mut next);
+    let rehearsal_note = keep_rehearsal(&member.cluster.record, &state, &mut next);
     let mut changes = spec_changes(&present, &next);
     refuse_weights_of_unknown_hosts(&mut changes, |host| state.hosts.contains_key(host));
     let mode = request.mode();
@@ -106,27 +108,42 @@ pub(crate) async fn apply(
     notes.extend(workload_notes(&present, &next));
     if mode != Mode::Compare {
         refuse(&changes)?;
-        features::require(node, CONTEXT, spec_requirement(&next.to_yaml())).await?;
+        features::require(&member.cluster, CONTEXT, spec_requirement(&next.to_yaml())).await?;
         // Hosts that a rollout has not reached yet still run with older arguments.
         for running in older_specs_in_use(&state) {
             refuse(&refuse_two_leaders(&running, &next))?;
         }
-        spec_files::refuse_faults(CONTEXT, &node.config, Some(node), &next)?;
-        spec_files::refuse_overrides(CONTEXT, &node.config, Some((node, &present)), &next)?;
-        vip_change::check(CONTEXT, node, &state, &present, &next).await?;
+        spec_files::refuse_faults(
+            CONTEXT,
+            &member.cluster.config,
+            Some(&member.cluster),
+            &next,
+        )?;
+        spec_files::refuse_overrides(
+            CONTEXT,
+            &member.cluster.config,
+            Some((&member.cluster, &present)),
+            &next,
+        )?;
+        vip_change::check(CONTEXT, &member.cluster, &state, &present, &next).await?;
         flags::refuse_unknown(CONTEXT, &next, &changes, digests).await?;
         if let Some(upgraded) = state.upgraded_spec(&next) {
             flags::refuse_unknown(CONTEXT, &upgraded, &changes, digests).await?;
         }
-        health_check::validate_change(CONTEXT, node, &state, &present, &next).await?;
+        health_check::validate_change(CONTEXT, &member.cluster, &state, &present, &next).await?;
         if restarts {
-            notes.extend(rollout::check(CONTEXT, node, &state, &next).await?);
+            notes.extend(rollout::check(CONTEXT, member, &state, &next).await?);
         }
     }
     let revision = if mode == Mode::Apply && !changes.is_empty() {
         let (based_on, yaml) = (revision, next.to_yaml());
         let command = if present.files != next.files {
-            Command::ChangeFiles(spec_files::change(node, &state, based_on, &next)?)
+            Command::ChangeFiles(spec_files::change(
+                &member.cluster,
+                &state,
+                based_on,
+                &next,
+            )?)
         } else if restarts {
             Command::ChangeArguments {
                 based_on,
@@ -136,7 +153,8 @@ pub(crate) async fn apply(
         } else {
             Command::SetSpec { based_on, yaml }
         };
-        let number = node
+        let number = member
+            .cluster
             .propose(actor, command)
             .await
             .map_err(|rejected| rejected.with_context(CONTEXT))?;
@@ -154,8 +172,12 @@ pub(crate) async fn apply(
 }
 
 /// Removes from `next` what a rehearsal copy must not have, and returns a note if there was any.
-fn keep_rehearsal(node: &Node, state: &ClusterState, next: &mut ValidSpec) -> Option<String> {
-    let kept = is_rehearsal(state).then(|| next.clone().for_rehearsal(node.member.address))?;
+fn keep_rehearsal(
+    record: &MemberRecord,
+    state: &ClusterState,
+    next: &mut ValidSpec,
+) -> Option<String> {
+    let kept = is_rehearsal(state).then(|| next.clone().for_rehearsal(record.address))?;
     let given = std::mem::replace(next, kept);
     (given != *next).then(|| {
         "this is a rehearsal copy: the VIP, spec.endpoint, spec.backup and spec.alerts are ignored".to_owned()

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::progress::{Progress, StepDeadline};
 use crate::error::AgentError;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::status::cluster_status;
 
 /// Polling is needed because a host learns of its own removal without a log entry.
@@ -19,7 +19,7 @@ const CONTEXT: &str = "follow the operation";
 
 /// Follows one operation, whose entry this host has applied.
 pub(super) struct Follower<'a> {
-    node: &'a Node,
+    member: &'a Member,
     progress: &'a Progress<'a>,
     id: u64,
     /// The record when a command that was run again found it.
@@ -30,15 +30,21 @@ pub(super) struct Follower<'a> {
 
 impl<'a> Follower<'a> {
     /// `resumed`: an earlier command began the operation.
-    pub(super) fn new(node: &'a Node, progress: &'a Progress<'a>, id: u64, resumed: bool) -> Self {
-        let earlier = node
+    pub(super) fn new(
+        member: &'a Member,
+        progress: &'a Progress<'a>,
+        id: u64,
+        resumed: bool,
+    ) -> Self {
+        let earlier = member
+            .cluster
             .state()
             .operations
             .get(&id)
             .filter(|_| resumed)
             .cloned();
         Self {
-            node,
+            member,
             progress,
             id,
             earlier,
@@ -52,7 +58,7 @@ impl<'a> Follower<'a> {
     /// It was aborted, or a step has waited for too long.
     pub(super) async fn steps_from(&self, first: &str) -> Result<(), AgentError> {
         let record = self.record()?;
-        let steps = journaled_steps(&self.node.state(), record.kind, &record.host_name);
+        let steps = journaled_steps(&self.member.cluster.state(), record.kind, &record.host_name);
         for (at, step) in steps
             .iter()
             .enumerate()
@@ -131,11 +137,11 @@ impl<'a> Follower<'a> {
         if self.unjournaled.load(Ordering::Relaxed) {
             return Ok(None);
         }
-        let mut applied = self.node.raft.applied();
+        let mut applied = self.member.cluster.raft.applied();
         let mut deadline = StepDeadline::new(step);
         loop {
             let record = self.record()?;
-            if self.node.membership.removed().is_some() && record.kind == OperationKind::Leave {
+            if self.member.membership.removed().is_some() && record.kind == OperationKind::Leave {
                 return Ok(None);
             }
             if record.state == OperationState::Failed {
@@ -157,11 +163,11 @@ impl<'a> Follower<'a> {
                 ));
             }
             // During a migration, another tool holds the VIP until an operator releases it there.
-            if record.paused || (step == API_AT_VIP && !self.node.state().runs_etcd()) {
+            if record.paused || (step == API_AT_VIP && !self.member.cluster.state().runs_etcd()) {
                 deadline.extend();
             }
             if deadline.is_due() {
-                let status = cluster_status::of_cluster(self.node).await;
+                let status = cluster_status::of_cluster(self.member).await;
                 if has_joined_under_older_leader(&status, &record) {
                     self.unjournaled.store(true, Ordering::Relaxed);
                     return Ok(None);
@@ -175,7 +181,8 @@ impl<'a> Follower<'a> {
     }
 
     fn record(&self) -> Result<Operation, AgentError> {
-        self.node
+        self.member
+            .cluster
             .state()
             .operations
             .get(&self.id)
@@ -192,7 +199,7 @@ impl<'a> Follower<'a> {
 
     /// What the operation is waiting for, as reported by the leader.
     fn waiting_reason(&self, status: &ClusterStatus) -> String {
-        if let Some(why) = self.node.membership.removed() {
+        if let Some(why) = self.member.membership.removed() {
             return why.to_owned();
         }
         if status.leader.as_ref() != Some(&status.seen_by) {
@@ -235,20 +242,21 @@ fn aborted(record: &Operation) -> AgentError {
 /// # Errors
 /// The state machine rejects the command, or see [`Follower::per_host_steps`].
 pub(super) async fn propose_and_follow(
-    node: &Node,
+    member: &Member,
     context: &str,
     actor: &str,
     command: Command,
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
-    let before = node.state();
-    let id = node
+    let before = member.cluster.state();
+    let id = member
+        .cluster
         .propose(actor, command)
         .await
         .map_err(|r| r.with_context(context))?;
     // The entry may have resumed the operation, so its mere presence is not enough.
-    super::caught_up(node, context, super::LOG_TIMEOUT).await?;
-    let follower = Follower::new(node, progress, id, before.operations.contains_key(&id));
+    super::caught_up(&member.cluster, context, super::LOG_TIMEOUT).await?;
+    let follower = Follower::new(member, progress, id, before.operations.contains_key(&id));
     follower
         .per_host_steps()
         .await

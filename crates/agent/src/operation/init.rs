@@ -33,8 +33,9 @@ use crate::operation::bootstrap::Bootstrap;
 use crate::preflight;
 use crate::preflight::{argument_files, external, flags, spec_files};
 use crate::state::agent::Agent;
-use crate::state::member::{Member, RaftTiming};
-use crate::state::node::{Node, raft_error};
+use crate::state::cluster::{Cluster, raft_error};
+use crate::state::member::Member;
+use crate::state::member_record::{MemberRecord, RaftTiming};
 use crate::state::{features, manifests};
 
 const CONTEXT: &str = "initialize a cluster";
@@ -60,20 +61,30 @@ pub(crate) async fn run(
     let import = Import::read(request, &params, &spec)?;
     let spec = import.as_ref().map_or(spec, |import| import.spec.clone());
     let unreported = agent.store.is_unreported(OperationKind::Init).await?;
-    let node = match agent.node() {
-        Some(node) => {
-            resume_consensus(&node).await?;
-            may_resume(&node.state(), &node, &spec, unreported)?;
+    let member = match agent.member() {
+        Some(member) => {
+            resume_consensus(&member.cluster).await?;
+            may_resume(
+                &member.cluster.state(),
+                &member.cluster.record,
+                &spec,
+                unreported,
+            )?;
             // The check above fails fast without a quorum. Repeat it on the up-to-date state.
-            caught_up(&node, CONTEXT, LOG_TIMEOUT).await?;
-            may_resume(&node.state(), &node, &spec, unreported)?;
-            rerun::refuse_different(&node, CONTEXT, &params)?;
-            Some(node)
+            caught_up(&member.cluster, CONTEXT, LOG_TIMEOUT).await?;
+            may_resume(
+                &member.cluster.state(),
+                &member.cluster.record,
+                &spec,
+                unreported,
+            )?;
+            rerun::refuse_different(&member.cluster, CONTEXT, &params)?;
+            Some(member)
         }
         None => None,
     };
-    let resumed = node.is_some();
-    if node.is_none() {
+    let resumed = member.is_some();
+    if member.is_none() {
         spec_files::refuse_faults(CONTEXT, &agent.config, None, &spec)?;
         spec_files::refuse_overrides(CONTEXT, &agent.config, None, &spec)?;
         check_host(agent, &spec, &request.file, CONTEXT).await?;
@@ -83,27 +94,29 @@ pub(crate) async fn run(
     }
     progress.finish("check").await;
 
-    let node = match (node, import) {
-        (Some(node), _) if node.state().cluster.is_some() => node,
-        (node, Some(import)) => {
+    let member = match (member, import) {
+        (Some(member), _) if member.cluster.state().cluster.is_some() => member,
+        (member, Some(import)) => {
             let (seed, data) = import.prepare(agent, &progress).await?;
-            create_cluster(agent, actor, &spec, (seed, Some(data)), node, &progress).await?
+            create_cluster(agent, actor, &spec, (seed, Some(data)), member, &progress).await?
         }
-        (node, None) => {
+        (member, None) => {
             let seed = Seed::new(Params::new())?;
-            create_cluster(agent, actor, &spec, (seed, None), node, &progress).await?
+            create_cluster(agent, actor, &spec, (seed, None), member, &progress).await?
         }
     };
-    follow(agent, &node, actor, guard, &progress, resumed).await?;
+    follow(agent, &member, actor, guard, &progress, resumed).await?;
     warn_of_certificate(&progress, &spec).await;
-    progress.done(&what_next(&node, &spec)).await;
+    progress
+        .done(&what_next(&member.cluster.record, &spec))
+        .await;
     Ok(())
 }
 
 /// The first entry may be in the log and not applied yet. Once it is, the group may have grown, and must not be created again.
-pub(super) async fn resume_consensus(node: &Node) -> Result<(), AgentError> {
-    if node.member.is_bootstrap_host() && node.state().cluster.is_none() {
-        let initialized = node.raft.initialize(&me(node)).await;
+pub(super) async fn resume_consensus(cluster: &Cluster) -> Result<(), AgentError> {
+    if cluster.record.is_bootstrap_host() && cluster.state().cluster.is_none() {
+        let initialized = cluster.raft.initialize(&me(&cluster.record)).await;
         initialized.map_err(|error| raft_error("start Raft", &error))?;
     }
     Ok(())
@@ -123,7 +136,7 @@ pub(super) async fn check_host(
 /// Follows the init operation from the cluster's creation until the API is available at the VIP.
 pub(super) async fn follow(
     agent: &Agent,
-    node: &Node,
+    member: &Member,
     actor: &str,
     guard: MutexGuard<'_, ()>,
     progress: &Progress<'_>,
@@ -134,9 +147,9 @@ pub(super) async fn follow(
         .store
         .set_unreported(Some(OperationKind::Init))
         .await?;
-    let id = own_operation(node, CONTEXT, actor, OperationKind::Init).await?;
+    let id = own_operation(&member.cluster, CONTEXT, actor, OperationKind::Init).await?;
     drop(guard);
-    Follower::new(node, progress, id, resumed)
+    Follower::new(member, progress, id, resumed)
         .steps_from(INIT_ON_RECORD)
         .await?;
     agent.store.set_unreported(None).await
@@ -151,7 +164,7 @@ pub(super) async fn warn_of_certificate(progress: &Progress<'_>, spec: &ValidSpe
     }
 }
 
-pub(super) fn what_next(node: &Node, spec: &ValidSpec) -> String {
+pub(super) fn what_next(record: &MemberRecord, spec: &ValidSpec) -> String {
     let vips: Vec<String> = spec
         .vip
         .addresses
@@ -167,7 +180,7 @@ pub(super) fn what_next(node: &Node, spec: &ValidSpec) -> String {
         ),
         (Some(_), true) => format!(
             "https://{}; add that to the load balancer at {}, with the health check GET /readyz",
-            std::net::SocketAddr::new(node.member.address, spec.control_plane.api_server.port),
+            std::net::SocketAddr::new(record.address, spec.control_plane.api_server.port),
             spec.api_endpoint()
         ),
     };
@@ -182,27 +195,26 @@ pub(super) fn what_next(node: &Node, spec: &ValidSpec) -> String {
 }
 
 /// This host as a Raft peer.
-pub(super) fn me(node: &Node) -> Peer {
+pub(super) fn me(record: &MemberRecord) -> Peer {
     Peer {
-        id: node.member.host_id,
-        address: std::net::SocketAddr::new(node.member.address, khactl_model::AGENT_PORT)
-            .to_string(),
+        id: record.host_id,
+        address: std::net::SocketAddr::new(record.address, khactl_model::AGENT_PORT).to_string(),
     }
 }
 
 fn parse(agent: &Agent, text: &str, file: &str) -> Result<ValidSpec, AgentError> {
-    let state = agent.node().map(|node| node.state());
+    let state = agent.member().map(|member| member.cluster.state());
     preflight::parse_spec(text, state.as_deref())
         .map_err(|problems| preflight::spec_error(&problems, file, CONTEXT))
 }
 
 fn may_resume(
     state: &ClusterState,
-    node: &Node,
+    record: &MemberRecord,
     spec: &ValidSpec,
     unreported: bool,
 ) -> Result<(), AgentError> {
-    let member = |name: &str| {
+    let already_member = |name: &str| {
         AgentError::new(
             codes::ALREADY_MEMBER,
             CONTEXT,
@@ -210,22 +222,22 @@ fn may_resume(
             "use `khactl status` to see it",
         )
     };
-    let Some(cluster) = &state.cluster else {
+    let Some(existing) = &state.cluster else {
         // A joining host also has no cluster state until it receives the log.
-        return if node.member.is_bootstrap_host() {
+        return if record.is_bootstrap_host() {
             Ok(())
         } else {
-            Err(member(&node.member.cluster_name))
+            Err(already_member(&record.cluster_name))
         };
     };
-    let ours = state.operation_of(OperationKind::Init, &node.member.host_name);
+    let ours = state.operation_of(OperationKind::Init, &record.host_name);
     match ours {
-        Some(_) if resumable(state, node, OperationKind::Init, unreported).is_none() => {
-            return Err(member(&cluster.name));
+        Some(_) if resumable(state, record, OperationKind::Init, unreported).is_none() => {
+            return Err(already_member(&existing.name));
         }
         // A joined host has no init operation. The first host starts one right after creating the cluster.
-        None if node.member.host_id != 1 || state.hosts.len() > 1 => {
-            return Err(member(&cluster.name));
+        None if record.host_id != 1 || state.hosts.len() > 1 => {
+            return Err(already_member(&existing.name));
         }
         _ => {}
     }
@@ -236,14 +248,14 @@ fn may_resume(
     if same {
         Ok(())
     } else if ours.is_some_and(|(_, operation)| operation.state == OperationState::Done) {
-        Err(member(&cluster.name))
+        Err(already_member(&existing.name))
     } else {
         Err(AgentError::new(
             codes::INCOMPLETE_INIT_DIFFERS,
             CONTEXT,
             format!(
                 "an init of cluster {} with another spec was started on this host and is not complete",
-                cluster.name
+                existing.name
             ),
             "run it again with the original spec, or run `khactl reset` first to start over",
         ))
@@ -256,14 +268,16 @@ pub(super) async fn create_cluster(
     actor: &str,
     spec: &ValidSpec,
     (mut seed, data): (Seed, Option<Prepared>),
-    running: Option<Arc<Node>>,
+    running: Option<Arc<Member>>,
     progress: &Progress<'_>,
-) -> Result<Arc<Node>, AgentError> {
+) -> Result<Arc<Member>, AgentError> {
     let host_name = agent.config.host_name.clone();
     let address = preflight::own_address(agent, CONTEXT)?;
 
     progress.begin("authorities").await;
-    let begun = running.as_ref().map(|node| node.member.cluster_id.as_str());
+    let begun = running
+        .as_ref()
+        .map(|member| member.cluster.record.cluster_id.as_str());
     let tokens = std::mem::take(&mut seed.tokens);
     let sets = std::mem::take(&mut seed.manifests);
     let mut params = seed.params.clone();
@@ -272,10 +286,10 @@ pub(super) async fn create_cluster(
     progress.finish("authorities").await;
 
     progress.begin("consensus").await;
-    let node = if let Some(node) = running {
-        node
+    let member = if let Some(member) = running {
+        member
     } else {
-        let member = Member {
+        let record = MemberRecord {
             cluster_id: bootstrap.cluster_id.clone(),
             cluster_name: spec.name.clone(),
             host_id: 1,
@@ -284,19 +298,21 @@ pub(super) async fn create_cluster(
             raft: RaftTiming::of(spec),
             contacts: Vec::new(),
         };
-        agent.store.save_member(&member).await?;
-        agent.start_member(member).await?
+        agent.store.save_member_record(&record).await?;
+        agent.start_member(record).await?
     };
-    node.raft
-        .initialize(&me(&node))
+    member
+        .cluster
+        .raft
+        .initialize(&me(&member.cluster.record))
         .await
         .map_err(|error| raft_error("start Raft", &error))?;
     progress.finish("consensus").await;
 
     progress.begin(INIT_ON_RECORD).await;
-    if node.state().cluster.is_none() {
+    if member.cluster.state().cluster.is_none() {
         // First, so that no crash leaves a new cluster below the highest level.
-        features::raise(&node, actor).await?;
+        features::raise(&member.cluster, actor).await?;
         // Record the parameters before the cluster exists, so that a rerun always finds them.
         if !params.is_empty() {
             let init = Command::BeginOperation {
@@ -304,12 +320,13 @@ pub(super) async fn create_cluster(
                 host_name: host_name.clone(),
                 params,
             };
-            node.propose(actor, init).await?;
+            member.cluster.propose(actor, init).await?;
         }
         if let Some(rotation) = &bootstrap.rotation {
-            caught_up(&node, CONTEXT, LOG_TIMEOUT).await?;
-            for entry in rotation.entries(&node.state(), &bootstrap.next_keys, &host_name) {
-                node.propose(actor, entry).await?;
+            caught_up(&member.cluster, CONTEXT, LOG_TIMEOUT).await?;
+            for entry in rotation.entries(&member.cluster.state(), &bootstrap.next_keys, &host_name)
+            {
+                member.cluster.propose(actor, entry).await?;
             }
         }
         if let Some(data) = data {
@@ -317,27 +334,31 @@ pub(super) async fn create_cluster(
             etcd_data::switch(&agent.config, 0).await?;
         }
         for (name, set) in &sets {
-            manifests::store_sealed(&node, actor, name, set).await?;
+            manifests::store_sealed(&member.cluster, actor, name, set).await?;
         }
         if let Some(origin) = bootstrap.origin {
-            node.propose(actor, Command::RecordOrigin { origin, tokens })
+            member
+                .cluster
+                .propose(actor, Command::RecordOrigin { origin, tokens })
                 .await?;
         }
-        node.propose(
-            actor,
-            Command::CreateCluster(CreateCluster {
-                id: bootstrap.cluster_id,
-                name: spec.name.clone(),
-                spec_yaml: spec.to_yaml(),
-                host_name,
-                address,
-                key_pin: bootstrap.key_pin,
-                authorities: bootstrap.authorities,
-                secrets: bootstrap.secrets,
-            }),
-        )
-        .await
-        .map_err(|r| r.with_context(CONTEXT))?;
+        member
+            .cluster
+            .propose(
+                actor,
+                Command::CreateCluster(CreateCluster {
+                    id: bootstrap.cluster_id,
+                    name: spec.name.clone(),
+                    spec_yaml: spec.to_yaml(),
+                    host_name,
+                    address,
+                    key_pin: bootstrap.key_pin,
+                    authorities: bootstrap.authorities,
+                    secrets: bootstrap.secrets,
+                }),
+            )
+            .await
+            .map_err(|r| r.with_context(CONTEXT))?;
     }
-    Ok(node)
+    Ok(member)
 }

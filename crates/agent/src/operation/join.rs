@@ -30,8 +30,9 @@ use crate::operation::ProgressSender;
 use crate::preflight;
 use crate::preflight::argument_files::JoinCheck;
 use crate::state::agent::Agent;
-use crate::state::member::{Contact, Member, RaftTiming};
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
+use crate::state::member_record::{Contact, MemberRecord, RaftTiming};
 use crate::time;
 
 const CONTEXT: &str = "join a cluster";
@@ -59,14 +60,14 @@ pub(crate) async fn run(
         )
     })?;
     let unreported = agent.store.is_unreported(OperationKind::Join).await?;
-    let resumed = agent.node().is_some();
-    let node = if let Some(node) = agent.node() {
-        may_resume(&node, unreported)?;
+    let resumed = agent.member().is_some();
+    let member = if let Some(member) = agent.member() {
+        may_resume(&member.cluster, unreported)?;
         // The check above fails fast without a quorum. Repeat it on the up-to-date state.
-        caught_up(&node, CONTEXT, LOG_TIMEOUT).await?;
-        may_resume(&node, unreported)?;
+        caught_up(&member.cluster, CONTEXT, LOG_TIMEOUT).await?;
+        may_resume(&member.cluster, unreported)?;
         progress.finish("check").await;
-        node
+        member
     } else {
         preflight::refuse_blocking(agent, None, "", CONTEXT).await?;
         progress.finish("check").await;
@@ -80,45 +81,46 @@ pub(crate) async fn run(
     drop(guard);
 
     progress.begin("consensus").await;
-    let id = node.member.host_id;
-    applied(&node, CONTEXT, LOG_TIMEOUT, |state| {
+    let id = member.cluster.record.host_id;
+    applied(&member.cluster, CONTEXT, LOG_TIMEOUT, |state| {
         state.host_by_id(id).is_some()
     })
     .await?;
-    let operation = own_operation(&node, CONTEXT, &actor, OperationKind::Join).await?;
-    Follower::new(&node, &progress, operation, resumed)
+    let operation = own_operation(&member.cluster, CONTEXT, &actor, OperationKind::Join).await?;
+    Follower::new(&member, &progress, operation, resumed)
         .steps_from("consensus")
         .await?;
-    let hosts = node.state().hosts.len();
+    let hosts = member.cluster.state().hosts.len();
     if let Some(warning) = count_warning(hosts) {
         progress.warn("lease", &warning).await;
     }
-    if let Some(warning) = node
+    if let Some(warning) = member
+        .cluster
         .host()
-        .and_then(|host| reused_address(&node.state(), &host))
+        .and_then(|host| reused_address(&member.cluster.state(), &host))
     {
         progress.warn("lease", &warning).await;
     }
     agent.store.set_unreported(None).await?;
     let text = format!(
         "{} is one of {hosts} hosts of cluster {}. `khactl status` shows them",
-        node.member.host_name, node.member.cluster_name
+        member.cluster.record.host_name, member.cluster.record.cluster_name
     );
     progress.done(&text).await;
     Ok(())
 }
 
-fn may_resume(node: &Node, unreported: bool) -> Result<(), AgentError> {
-    let state = node.state();
-    let ours = state.operation_of(OperationKind::Join, &node.member.host_name);
-    let host = state.host_by_id(node.member.host_id);
+fn may_resume(cluster: &Cluster, unreported: bool) -> Result<(), AgentError> {
+    let state = cluster.state();
+    let ours = state.operation_of(OperationKind::Join, &cluster.record.host_name);
+    let host = state.host_by_id(cluster.record.host_id);
     let in_progress = match (host, ours) {
         (Some(host), Some((_, operation))) if operation.started_at_ms >= host.admitted_at_ms => {
-            resumable(&state, node, OperationKind::Join, unreported).is_some()
+            resumable(&state, &cluster.record, OperationKind::Join, unreported).is_some()
         }
         // The log has not reached this host yet, or the recorded join belongs to an earlier host of the same name. Host 1 bootstrapped
         // the cluster and never joins.
-        _ => node.member.host_id != 1,
+        _ => cluster.record.host_id != 1,
     };
     if in_progress {
         return Ok(());
@@ -128,7 +130,7 @@ fn may_resume(node: &Node, unreported: bool) -> Result<(), AgentError> {
         CONTEXT,
         format!(
             "this host is already a member of cluster {}",
-            node.member.cluster_name
+            cluster.record.cluster_name
         ),
         "use `khactl status` to see it",
     ))
@@ -140,7 +142,7 @@ async fn enrol(
     request: &v1::JoinClusterRequest,
     token: &JoinToken,
     progress: &Progress<'_>,
-) -> Result<Arc<Node>, AgentError> {
+) -> Result<Arc<Member>, AgentError> {
     let address = preflight::own_address(agent, CONTEXT)?;
     progress.begin("contact").await;
     let channel = connect_pinned(&request.endpoint, *token.pin().bytes())
@@ -222,7 +224,7 @@ async fn enrol(
     agent.store.save_identity(&tls, &sealing).await?;
     progress.finish("admit").await;
 
-    let member = Member {
+    let record = MemberRecord {
         cluster_id: admitted.cluster_id,
         cluster_name: admitted.cluster_name,
         host_id: admitted.host_id,
@@ -246,8 +248,8 @@ async fn enrol(
         .store
         .set_unreported(Some(OperationKind::Join))
         .await?;
-    agent.store.save_member(&member).await?;
-    agent.start_member(member).await
+    agent.store.save_member_record(&record).await?;
+    agent.start_member(record).await
 }
 
 async fn admit(

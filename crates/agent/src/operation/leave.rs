@@ -21,7 +21,7 @@ use crate::error::AgentError;
 use crate::lifecycle::membership;
 use crate::operation::ProgressSender;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::state::removal::RemovalRecord;
 use crate::time;
 
@@ -41,7 +41,7 @@ pub(crate) async fn run(
     let progress = Progress::new(sender);
     progress.begin("check").await;
     if agent.post_removal.known().is_none() {
-        let node = agent.node().ok_or_else(|| {
+        let member = agent.member().ok_or_else(|| {
             AgentError::new(
                 codes::NOT_A_MEMBER,
                 CONTEXT,
@@ -49,13 +49,16 @@ pub(crate) async fn run(
                 "nothing to do",
             )
         })?;
-        let removed = membership::was_removed(&node).await;
+        let removed = membership::was_removed(&member).await;
         if !removed.map_err(|error| error.with_context(CONTEXT))? {
-            let resumed = node.host().is_some_and(|host| host.removal.is_some());
-            let operation = begin(&node, actor, request.force).await?;
+            let resumed = member
+                .cluster
+                .host()
+                .is_some_and(|host| host.removal.is_some());
+            let operation = begin(&member, actor, request.force).await?;
             // This host may learn of its removal before the operation reaches its log.
-            if node.state().operations.contains_key(&operation) {
-                Follower::new(&node, &progress, operation, resumed)
+            if member.cluster.state().operations.contains_key(&operation) {
+                Follower::new(&member, &progress, operation, resumed)
                     .steps_from("check")
                     .await?;
                 return await_cleanup(agent, &progress).await;
@@ -66,9 +69,15 @@ pub(crate) async fn run(
     await_cleanup(agent, &progress).await
 }
 
-async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, AgentError> {
-    let name = &node.member.host_name;
-    if node.state().staying().all(|host| host.name == *name) && node.state().hosts.len() == 1 {
+async fn begin(member: &Member, actor: &str, force: bool) -> Result<u64, AgentError> {
+    let name = &member.cluster.record.host_name;
+    if member
+        .cluster
+        .state()
+        .staying()
+        .all(|host| host.name == *name)
+        && member.cluster.state().hosts.len() == 1
+    {
         return Err(AgentError::new(
             codes::LAST_HOST,
             CONTEXT,
@@ -81,9 +90,9 @@ async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, AgentError>
         force,
         leaves: true,
     };
-    let operation = removal.submit(node, actor).await?;
-    applied(node, CONTEXT, LOG_TIMEOUT, |state| {
-        state.operations.contains_key(&operation) || node.membership.removed().is_some()
+    let operation = removal.submit(member, actor).await?;
+    applied(&member.cluster, CONTEXT, LOG_TIMEOUT, |state| {
+        state.operations.contains_key(&operation) || member.membership.removed().is_some()
     })
     .await?;
     Ok(operation)

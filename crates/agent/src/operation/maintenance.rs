@@ -12,8 +12,9 @@ use super::progress::Progress;
 use super::{LEADER_TIMEOUT, LOG_TIMEOUT, ProgressSender, applied, caught_up, no_host, on_leader};
 use crate::error::{AgentError, host_error};
 use crate::reconcile::leader_loop;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::state::new_leader::wait_for_reports;
-use crate::state::node::Node;
 use crate::state::{etcd_client, etcd_hashes, features};
 use crate::time;
 
@@ -34,7 +35,7 @@ pub(crate) fn describe(work: &Work) -> (&'static str, OperationKind, &str) {
 /// # Errors
 /// It is refused, has failed or was aborted.
 pub(crate) async fn run(
-    node: &Node,
+    member: &Member,
     actor: &str,
     work: &Work,
     sender: &ProgressSender,
@@ -42,30 +43,35 @@ pub(crate) async fn run(
     let progress = Progress::new(sender);
     let (context, kind, host) = describe(work);
     // The damaged host may have been the leader.
-    caught_up(node, context, LEADER_TIMEOUT).await?;
+    caught_up(&member.cluster, context, LEADER_TIMEOUT).await?;
     // Also checked here, because an older leader does not implement the call.
     let feature = format!("the operation `{}`", kind.as_str());
-    features::require(node, context, Some(Requirement { level: 1, feature })).await?;
-    let earlier = node.state().running(kind).map(|(id, _)| id);
+    features::require(
+        &member.cluster,
+        context,
+        Some(Requirement { level: 1, feature }),
+    )
+    .await?;
+    let earlier = member.cluster.state().running(kind).map(|(id, _)| id);
     let message = v1::BeginMaintenanceRequest {
         actor: actor.to_owned(),
         work: Some(work.clone()),
     };
     let id = on_leader(
-        node,
+        &member.cluster,
         context,
-        || begin(node, actor, work),
+        || begin(member, actor, work),
         &message,
         |mut leader, call| async move {
             Ok(leader.begin_maintenance(call).await?.into_inner().operation)
         },
     )
     .await?;
-    applied(node, context, LOG_TIMEOUT, |state| {
+    applied(&member.cluster, context, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&id)
     })
     .await?;
-    let follower = Follower::new(node, &progress, id, earlier == Some(id));
+    let follower = Follower::new(member, &progress, id, earlier == Some(id));
     if kind == OperationKind::Repair {
         follower.steps_from(EVICT).await?;
         let text = format!("{host} is repaired; `khactl status` shows where its old data is kept");
@@ -73,7 +79,7 @@ pub(crate) async fn run(
         return Ok(());
     }
     follower.per_host_steps().await?;
-    let state = node.state();
+    let state = member.cluster.state();
     let steps = state
         .operations
         .get(&id)
@@ -96,10 +102,10 @@ pub(crate) async fn run(
 ///
 /// # Errors
 /// It is refused, or this host does not lead.
-pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, AgentError> {
+pub(crate) async fn begin(member: &Member, actor: &str, work: &Work) -> Result<u64, AgentError> {
     let (context, kind, name) = describe(work);
-    wait_for_reports(node).await;
-    let state = node.state();
+    wait_for_reports(&member.cluster).await;
+    let state = member.cluster.state();
     if let Some((id, _)) = state
         .running(kind)
         .filter(|(_, known)| known.host_name == name)
@@ -113,8 +119,8 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
     };
     let command = match (work, host) {
         (Work::Repair(request), Some(host)) => {
-            etcd_hashes::compare_briefly(node).await;
-            let verdict = leader_loop::with_cluster_cx(node, context, |cx| {
+            etcd_hashes::compare_briefly(member).await;
+            let verdict = leader_loop::with_cluster_cx(member, context, |cx| {
                 plan::begin_repair(cx, host, request.force)
             })?;
             verdict.map_err(|refusal| match refusal {
@@ -128,11 +134,11 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
             })?
         }
         (Work::Defragment(request), _) if host.is_some() || name.is_empty() => {
-            require_etcd(node, context)?;
+            require_etcd(&member.cluster, context)?;
             let evaluate = |cx: &khactl_plan::ClusterCx<'_>| {
                 (plan::check_defrag(cx), plan::begin_defrag(cx, name, None))
             };
-            match leader_loop::with_cluster_cx(node, context, evaluate)? {
+            match leader_loop::with_cluster_cx(member, context, evaluate)? {
                 (RestartVerdict::Unsafe(why), _) => return Err(unsafe_error(why)),
                 (RestartVerdict::Interrupts(why), _) if !request.accept_interruption => {
                     let advice = "run the command again with `--yes`";
@@ -148,12 +154,12 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
         }
         _ => return Err(no_host(context, name)),
     };
-    let begun = node.propose_here(actor, command).await;
+    let begun = member.cluster.propose_here(actor, command).await;
     begun.map_err(|r| r.with_context(context))
 }
 
-fn require_etcd(node: &Node, context: &str) -> Result<(), AgentError> {
-    if node.state().runs_etcd() {
+fn require_etcd(cluster: &Cluster, context: &str) -> Result<(), AgentError> {
+    if cluster.state().runs_etcd() {
         return Ok(());
     }
     let cause = "khactl does not run etcd in external mode";
@@ -169,28 +175,35 @@ fn require_etcd(node: &Node, context: &str) -> Result<(), AgentError> {
 ///
 /// # Errors
 /// etcd has no quorum.
-pub(crate) async fn disarm(node: &Node) -> Result<(), AgentError> {
-    require_etcd(node, DISARMING)?;
-    let endpoints = etcd_client::voters(&node.state(), node.member.host_id);
-    let client = etcd_client::connect(&node.config, &endpoints, DISARMING)?;
+pub(crate) async fn disarm(cluster: &Cluster) -> Result<(), AgentError> {
+    require_etcd(cluster, DISARMING)?;
+    let endpoints = etcd_client::voters(&cluster.state(), cluster.record.host_id);
+    let client = etcd_client::connect(&cluster.config, &endpoints, DISARMING)?;
     let disarmed = client.disarm_alarms(None).await;
     disarmed.map_err(|error| host_error(DISARMING, &error))
 }
 
 /// Handles a host's report of a damaged store. Returns whether it may set the store aside now, which only the leader can decide.
-pub(crate) async fn handle_quarantine_report(node: &Node, host_name: &str, cause: &str) -> bool {
-    if !node.raft.is_leader() {
+pub(crate) async fn handle_quarantine_report(
+    member: &Member,
+    host_name: &str,
+    cause: &str,
+) -> bool {
+    if !member.cluster.raft.is_leader() {
         return false;
     }
-    let confirmed = node.barrier().await.is_ok();
-    let Some(host) = node.state().hosts.get(host_name).cloned() else {
+    let confirmed = member.cluster.barrier().await.is_ok();
+    let Some(host) = member.cluster.state().hosts.get(host_name).cloned() else {
         return false;
     };
     let verdict =
-        leader_loop::with_cluster_cx(node, "repair a host", |cx| plan::is_evicted(cx, &host));
+        leader_loop::with_cluster_cx(member, "repair a host", |cx| plan::is_evicted(cx, &host));
     let evicted = confirmed && verdict.unwrap_or(false);
     let cause = (!evicted).then(|| cause.chars().take(CAUSE_CHARS_MAX).collect());
-    node.reports().quarantine(host.id, cause, time::boot_ms());
-    node.cluster_changed.notify_one();
+    member
+        .cluster
+        .reports()
+        .quarantine(host.id, cause, time::boot_ms());
+    member.wakeups.leader.notify_one();
     evicted
 }

@@ -8,7 +8,7 @@ use khactl_proto::v1;
 
 use crate::error::AgentError;
 use crate::pki::issue;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::state::{features, manifests};
 use crate::status::workloads::no_such_set;
 
@@ -20,12 +20,12 @@ pub(crate) const DELETE: &str = "delete manifests";
 /// # Errors
 /// The name or the content is not valid, or the state refuses it.
 pub(crate) async fn apply(
-    node: &Node,
+    cluster: &Cluster,
     actor: &str,
     request: v1::ApplyManifestsRequest,
 ) -> Result<v1::ChangeManifestsResponse, AgentError> {
     check_name(APPLY, &request.name)?;
-    require_api(node, APPLY, "storing manifests").await?;
+    require_api(cluster, APPLY, "storing manifests").await?;
     let bytes = request.objects.into();
     let package = tokio::task::spawn_blocking(move || Package::verify(bytes))
         .await
@@ -33,7 +33,7 @@ pub(crate) async fn apply(
         .map_err(|error| package_error(APPLY, &error))?;
     let nonce = issue::entropy()?;
     let stored = manifests::store(
-        node,
+        cluster,
         actor,
         &request.name,
         package,
@@ -48,18 +48,18 @@ pub(crate) async fn apply(
 /// # Errors
 /// There is no such set, or no quorum.
 pub(crate) async fn delete(
-    node: &Node,
+    cluster: &Cluster,
     actor: &str,
     request: v1::DeleteManifestsRequest,
 ) -> Result<v1::ChangeManifestsResponse, AgentError> {
     check_name(DELETE, &request.name)?;
-    require_api(node, DELETE, "storing manifests").await?;
-    if !node.state().manifests.sets.contains_key(&request.name) {
+    require_api(cluster, DELETE, "storing manifests").await?;
+    if !cluster.state().manifests.sets.contains_key(&request.name) {
         return Err(no_such_set(DELETE, &request.name));
     }
     let nonce = issue::entropy()?;
     let stored = manifests::store(
-        node,
+        cluster,
         actor,
         &request.name,
         Package::default(),
@@ -71,12 +71,15 @@ pub(crate) async fn delete(
 
 /// Reads the current state, and refuses a cluster in which khactl cannot manage Kubernetes objects.
 pub(super) async fn require_api(
-    node: &Node,
+    cluster: &Cluster,
     context: &str,
     feature: &str,
 ) -> Result<(), AgentError> {
-    node.barrier().await.map_err(|r| r.with_context(context))?;
-    if !node.state().runs_etcd() {
+    cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(context))?;
+    if !cluster.state().runs_etcd() {
         return Err(AgentError::new(
             codes::MANIFESTS_EXTERNAL_MODE,
             context,
@@ -85,7 +88,7 @@ pub(super) async fn require_api(
         ));
     }
     let feature = feature.to_owned();
-    features::require(node, context, Some(Requirement { level: 1, feature })).await
+    features::require(cluster, context, Some(Requirement { level: 1, feature })).await
 }
 
 fn package_error(context: &str, error: &PackageError) -> AgentError {

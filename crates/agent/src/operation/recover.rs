@@ -36,8 +36,10 @@ use crate::pki::issue;
 use crate::pki::issue::LEASE_KEY;
 use crate::preflight;
 use crate::state::agent::Agent;
+use crate::state::cluster::{Cluster, raft_error};
 use crate::state::etcd_client;
-use crate::state::node::{Node, raft_error};
+use crate::state::member::Member;
+use crate::state::member_record::MemberRecord;
 use crate::time;
 
 const CONTEXT: &str = "recover the cluster from this host";
@@ -64,7 +66,7 @@ pub(crate) async fn run(
     let progress = Progress::new(sender);
     let guard = lock_membership(agent, &progress, CONTEXT).await?;
     post_removal::refuse(agent, CONTEXT)?;
-    let node = agent.node().ok_or_else(|| {
+    let member = agent.member().ok_or_else(|| {
         AgentError::new(
             codes::NOT_A_MEMBER,
             CONTEXT,
@@ -73,19 +75,24 @@ pub(crate) async fn run(
         )
     })?;
     // Hosts may have joined since an earlier recovery. Losing that majority requires a new recovery.
-    let resumes = node.state().hosts.len() == 1 || node.barrier().await.is_ok();
+    let resumes = member.cluster.state().hosts.len() == 1 || member.cluster.barrier().await.is_ok();
     let unreported = agent.store.is_unreported(OperationKind::Recover).await?;
-    let earlier =
-        resumable(&node.state(), &node, OperationKind::Recover, unreported).filter(|_| resumes);
+    let earlier = resumable(
+        &member.cluster.state(),
+        &member.cluster.record,
+        OperationKind::Recover,
+        unreported,
+    )
+    .filter(|_| resumes);
     let (id, first) = match earlier {
         Some(id) => (id, "check"),
         None => (
-            become_sole_member(agent, &node, actor, &progress).await?,
+            become_sole_member(agent, &member, actor, &progress).await?,
             "consensus",
         ),
     };
     drop(guard);
-    Follower::new(&node, &progress, id, earlier.is_some())
+    Follower::new(&member, &progress, id, earlier.is_some())
         .steps_from(first)
         .await?;
     let recovery =
@@ -98,22 +105,26 @@ pub(crate) async fn run(
         progress.warn("etcd", &text).await;
     }
     agent.store.set_unreported(None).await?;
-    let next = SocketAddr::new(node.member.address, khactl_model::AGENT_PORT);
-    let name = &node.member.host_name;
+    let next = SocketAddr::new(member.cluster.record.address, khactl_model::AGENT_PORT);
+    let name = &member.cluster.record.host_name;
     let joins = format!("run `khactl reset`, then `khactl join {next} --token TOKEN`");
-    if node.host().is_some_and(|host| host.role == Role::Witness) {
+    if member
+        .cluster
+        .host()
+        .is_some_and(|host| host.role == Role::Witness)
+    {
         let text = format!(
             "{name} has the data, but is a witness and does not serve the API. On another host, copy /var/lib/khactl/etcd to a safe place, {joins}"
         );
         progress.done(&text).await;
         return Ok(());
     }
-    if let Some(spec) = node.state().readable_spec() {
+    if let Some(spec) = member.cluster.state().readable_spec() {
         warn_of_certificate(&progress, &spec).await;
     }
-    let cluster = &node.member.cluster_name;
+    let cluster_name = &member.cluster.record.cluster_name;
     let text = format!(
-        "{name} is now the only host of cluster {cluster}, which tolerates no failures. Check that its data is complete. Then, on each other host, {joins}"
+        "{name} is now the only host of cluster {cluster_name}, which tolerates no failures. Check that its data is complete. Then, on each other host, {joins}"
     );
     progress.done(&text).await;
     Ok(())
@@ -122,7 +133,7 @@ pub(crate) async fn run(
 /// Makes this host the only Raft member, and returns the operation's ID.
 async fn become_sole_member(
     agent: &Agent,
-    node: &Arc<Node>,
+    member: &Arc<Member>,
     actor: &str,
     progress: &Progress<'_>,
 ) -> Result<u64, AgentError> {
@@ -131,37 +142,40 @@ async fn become_sole_member(
         actor: actor.to_owned(),
         at_ms: time::wall_ms(),
         command: Command::Recover(Recover {
-            host_id: node.member.host_id,
-            lease_key: lease_key(node)?,
+            host_id: member.cluster.record.host_id,
+            lease_key: lease_key(&member.cluster)?,
         }),
     };
-    let dry_run = ClusterState::clone(&node.state()).apply(&entry);
-    let mut copies = copies::survey(node).await;
-    if let Some(why) = fault_on_disk(node) {
-        copies.insert(node.member.host_name.clone(), DataCopy::Unusable(why));
+    let dry_run = ClusterState::clone(&member.cluster.state()).apply(&entry);
+    let mut copies = copies::survey(member).await;
+    if let Some(why) = fault_on_disk(&member.cluster) {
+        copies.insert(
+            member.cluster.record.host_name.clone(),
+            DataCopy::Unusable(why),
+        );
     }
-    let better = better_host(&copies, &node.member.host_name);
+    let better = better_host(&copies, &member.cluster.record.host_name);
     dry_run.map_err(|r| {
         let advice = better.map_or(r.advice, recover_on);
         AgentError::new(r.code, CONTEXT, r.wrong, advice)
     })?;
-    check_data(node, &copies)?;
-    require_lost_majority(node).await?;
+    check_data(&member.cluster.record, &copies)?;
+    require_lost_majority(&member.cluster).await?;
     progress.finish("check").await;
 
     progress.begin("leases").await;
     time::pause(Duration::from_millis(LEASE_S_MS)).await;
     // A host whose agent is down may still run khavip, and so participate in the old lease.
     let is_alive = |host: &&Host| {
-        let silent_ms = preflight::lease_silent_ms(node, host.id);
+        let silent_ms = preflight::lease_silent_ms(&member.views, host.id);
         silent_ms.is_some_and(|silent_ms| silent_ms < LEASE_SILENCE_MS)
     };
-    let reachable: Vec<String> = others(node)
+    let reachable: Vec<String> = others(&member.cluster)
         .iter()
         .filter(is_alive)
         .map(|host| format!("{}'s khavip answers", host.name))
         .collect();
-    refuse_if_reachable(node, &reachable).await?;
+    refuse_if_reachable(&member.cluster, &reachable).await?;
     progress.finish("leases").await;
 
     progress.begin("consensus").await;
@@ -169,12 +183,23 @@ async fn become_sole_member(
         .store
         .set_unreported(Some(OperationKind::Recover))
         .await?;
-    node.raft
-        .force_single_member(&me(node), entry::encode(&entry))
+    member
+        .cluster
+        .raft
+        .force_single_member(&me(&member.cluster.record), entry::encode(&entry))
         .await
         .map_err(|error| raft_error(CONTEXT, &error))?;
-    applied(node, CONTEXT, LOG_TIMEOUT, |state| state.hosts.len() == 1).await?;
-    resumable(&node.state(), node, OperationKind::Recover, true).ok_or_else(|| {
+    applied(&member.cluster, CONTEXT, LOG_TIMEOUT, |state| {
+        state.hosts.len() == 1
+    })
+    .await?;
+    resumable(
+        &member.cluster.state(),
+        &member.cluster.record,
+        OperationKind::Recover,
+        true,
+    )
+    .ok_or_else(|| {
         AgentError::new(
             codes::LOG_NOT_CAUGHT_UP,
             CONTEXT,
@@ -185,15 +210,15 @@ async fn become_sole_member(
 }
 
 /// Why this host's etcd files are unusable, if they are. Reads the disk, because a newly started agent has no report yet.
-fn fault_on_disk(node: &Node) -> Option<String> {
-    let host = node.host().filter(|_| node.state().runs_etcd())?;
-    let (root, mut facts) = (node.config.data("etcd"), Facts::default());
+fn fault_on_disk(cluster: &Cluster) -> Option<String> {
+    let host = cluster.host().filter(|_| cluster.state().runs_etcd())?;
+    let (root, mut facts) = (cluster.config.data("etcd"), Facts::default());
     etcd_data::observe(&root, &mut facts);
     if facts.etcd_rolled_back {
         return Some("it was rolled back to an older copy".to_owned());
     }
     // A restore that has not committed keeps the data in another directory.
-    let missing = host.etcd.started && !facts.etcd_data && !node.state().restore_stops_api();
+    let missing = host.etcd.started && !facts.etcd_data && !cluster.state().restore_stops_api();
     missing.then(|| format!("{} has no member data", root.display()))
 }
 
@@ -204,8 +229,8 @@ fn recover_on(host: &str) -> String {
 }
 
 /// Refuses unless this host's etcd data is usable, and no other host is known to have better data.
-fn check_data(node: &Node, copies: &Copies) -> Result<(), AgentError> {
-    let name = &node.member.host_name;
+fn check_data(record: &MemberRecord, copies: &Copies) -> Result<(), AgentError> {
+    let name = &record.host_name;
     let better = better_host(copies, name).map(recover_on);
     let mut others = copies.iter().filter(|(host, _)| *host != name);
     if let Some((other, _)) = others.find(|(_, copy)| **copy == DataCopy::Disputed) {
@@ -252,41 +277,41 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), AgentError> {
 }
 
 /// Refuses while the cluster has a majority, or may get one back.
-async fn require_lost_majority(node: &Node) -> Result<(), AgentError> {
-    if node.barrier().await.is_ok() {
+async fn require_lost_majority(cluster: &Cluster) -> Result<(), AgentError> {
+    if cluster.barrier().await.is_ok() {
         return Err(AgentError::new(
             codes::RECOVER_HAS_QUORUM,
             CONTEXT,
-            format!("cluster {} has a majority", node.member.cluster_name),
+            format!("cluster {} has a majority", cluster.record.cluster_name),
             format!(
                 "remove individual hosts with `khactl remove HOST`. If that fails or never finishes because etcd or the lease \
                  has permanently lost its majority, {STOP_OTHERS}. Then run this command again"
             ),
         ));
     }
-    let runs_etcd = node.state().runs_etcd();
-    let others = others(node);
+    let runs_etcd = cluster.state().runs_etcd();
+    let others = others(cluster);
     let answers = join_all(others.iter().map(|host| probe_host(host, runs_etcd))).await;
     let reachable: Vec<String> = answers.into_iter().flatten().collect();
-    refuse_if_reachable(node, &reachable).await
+    refuse_if_reachable(cluster, &reachable).await
 }
 
-fn others(node: &Node) -> Vec<Host> {
-    let state = node.state();
+fn others(cluster: &Cluster) -> Vec<Host> {
+    let state = cluster.state();
     let hosts = state.hosts.values();
     hosts
-        .filter(|host| host.id != node.member.host_id)
+        .filter(|host| host.id != cluster.record.host_id)
         .cloned()
         .collect()
 }
 
-async fn refuse_if_reachable(node: &Node, reachable: &[String]) -> Result<(), AgentError> {
+async fn refuse_if_reachable(cluster: &Cluster, reachable: &[String]) -> Result<(), AgentError> {
     if reachable.is_empty() {
         return Ok(());
     }
-    let last = node.raft.last_entry().await;
+    let last = cluster.raft.last_entry().await;
     let (term, index) = last.map_err(|error| raft_error(CONTEXT, &error))?;
-    let etcd = own_etcd(node).await;
+    let etcd = own_etcd(cluster).await;
     Err(AgentError::new(
         codes::RECOVER_HOSTS_RESPOND,
         CONTEXT,
@@ -304,13 +329,13 @@ async fn refuse_if_reachable(node: &Node, reachable: &[String]) -> Result<(), Ag
 }
 
 /// Describes the local etcd member's Raft index. etcd holds the Kubernetes data, and its log is independent of the agents' log.
-async fn own_etcd(node: &Node) -> String {
+async fn own_etcd(cluster: &Cluster) -> String {
     let status = async {
-        let endpoint = node
+        let endpoint = cluster
             .host()
-            .filter(|_| node.state().runs_etcd())?
+            .filter(|_| cluster.state().runs_etcd())?
             .etcd_client_url();
-        etcd_client::connect(&node.config, &[endpoint], CONTEXT)
+        etcd_client::connect(&cluster.config, &[endpoint], CONTEXT)
             .ok()?
             .status()
             .await
@@ -337,7 +362,12 @@ pub(super) async fn probe_host(host: &Host, runs_etcd: bool) -> Option<String> {
 }
 
 /// Generates a new lease key, so that delayed or future packets from the former hosts are rejected.
-fn lease_key(node: &Node) -> Result<SealedSecret, AgentError> {
+fn lease_key(cluster: &Cluster) -> Result<SealedSecret, AgentError> {
     let secret = issue::entropy::<32>()?;
-    issue::seal(&node.sealing(), &node.member.cluster_id, LEASE_KEY, &secret)
+    issue::seal(
+        &cluster.sealing(),
+        &cluster.record.cluster_id,
+        LEASE_KEY,
+        &secret,
+    )
 }

@@ -24,8 +24,8 @@ use crate::operation::ProgressSender;
 use crate::reconcile::leader_loop;
 use crate::state::agent::Agent;
 use crate::state::etcd_hashes;
+use crate::state::member::Member;
 use crate::state::new_leader::wait_for_reports;
-use crate::state::node::Node;
 use crate::time;
 
 const CONTEXT: &str = "remove a host";
@@ -44,7 +44,7 @@ pub(crate) async fn run(
     let name = &request.host;
     let progress = Progress::new(sender);
     progress.begin("check").await;
-    let node = agent.node().ok_or_else(|| {
+    let member = agent.member().ok_or_else(|| {
         AgentError::new(
             codes::NOT_A_MEMBER,
             CONTEXT,
@@ -52,7 +52,7 @@ pub(crate) async fn run(
             "run the command on a host that remains in the cluster",
         )
     })?;
-    if *name == node.member.host_name {
+    if *name == member.cluster.record.host_name {
         return Err(AgentError::new(
             codes::SELF_REMOVAL,
             CONTEXT,
@@ -60,29 +60,36 @@ pub(crate) async fn run(
             "run the command on a host that remains in the cluster, or run `khactl leave` on this host",
         ));
     }
-    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
-    let state = node.state();
+    member
+        .cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(CONTEXT))?;
+    let state = member.cluster.state();
     let (operation, resumed) = if let Some(host) = state.hosts.get(name) {
         let removal = RemovalRequest {
             host_name: name.clone(),
             force: request.force,
             leaves: false,
         };
-        (removal.submit(&node, actor).await?, host.removal.is_some())
+        (
+            removal.submit(&member, actor).await?,
+            host.removal.is_some(),
+        )
     } else {
         (
             removed_earlier(&state, name).ok_or_else(|| no_host(CONTEXT, name))?,
             true,
         )
     };
-    applied(&node, CONTEXT, LOG_TIMEOUT, |state| {
+    applied(&member.cluster, CONTEXT, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&operation)
     })
     .await?;
-    Follower::new(&node, &progress, operation, resumed)
+    Follower::new(&member, &progress, operation, resumed)
         .steps_from("check")
         .await?;
-    let left = node.state().hosts.len();
+    let left = member.cluster.state().hosts.len();
     if let Some(warning) = count_warning(left).filter(|_| state.hosts.contains_key(name)) {
         progress.warn("record", &warning).await;
     }
@@ -95,52 +102,53 @@ pub(crate) async fn run(
 /// # Errors
 /// The removal is refused, or this host does not lead.
 pub(crate) async fn begin(
-    node: &Node,
+    member: &Member,
     actor: &str,
     removal: &RemovalRequest,
 ) -> Result<u64, AgentError> {
     let host_name = &removal.host_name;
-    wait_for_reports(node).await;
-    let _guard = node.removing.lock().await;
-    let state = node.state();
+    wait_for_reports(&member.cluster).await;
+    let _guard = member.cluster.removing.lock().await;
+    let state = member.cluster.state();
     let host = state
         .hosts
         .get(host_name)
         .ok_or_else(|| no_host(CONTEXT, host_name))?;
     if host.removal.is_none() {
         removal.refuse(leader_loop::with_cluster_cx(
-            node,
+            member,
             "validate a removal",
             |cx| check_removal(cx, host.id),
         )?)?;
-        refuse_loss_of_good_data(node, host, removal).await?;
+        refuse_loss_of_good_data(member, host, removal).await?;
     }
     let command = Command::StartRemoval {
         host_name: host_name.clone(),
         forced: removal.force,
         leaves: removal.leaves,
     };
-    let operation = node
+    let operation = member
+        .cluster
         .propose_here(actor, command)
         .await
         .map_err(|r| r.with_context(removal.context()))?;
-    node.cluster_changed.notify_one();
+    member.wakeups.leader.notify_one();
     Ok(operation)
 }
 
 /// The operator resets a removed host next, so its etcd data must not be the last good copy.
 async fn refuse_loss_of_good_data(
-    node: &Node,
+    member: &Member,
     host: &Host,
     removal: &RemovalRequest,
 ) -> Result<(), AgentError> {
-    let reports = node.reports().aged(time::boot_ms());
+    let reports = member.cluster.reports().aged(time::boot_ms());
     let answers =
         |(report, age_ms): &(HostReport, u64)| *age_ms <= REPORT_FRESH_MS && report.etcd.is_some();
     if reports.get(&host.id).is_some_and(answers) {
-        etcd_hashes::compare(node).await;
+        etcd_hashes::compare(member).await;
     }
-    let blocker = leader_loop::with_cluster_cx(node, removal.context(), |cx| {
+    let blocker = leader_loop::with_cluster_cx(member, removal.context(), |cx| {
         blocks_removal(cx, host, removal.force)
     })?;
     blocker.map_or(Ok(()), |(why, advice)| {
@@ -193,7 +201,7 @@ impl RemovalRequest {
     ///
     /// # Errors
     /// The leader rejects it, or there is no leader.
-    pub(crate) async fn submit(&self, node: &Node, actor: &str) -> Result<u64, AgentError> {
+    pub(crate) async fn submit(&self, member: &Member, actor: &str) -> Result<u64, AgentError> {
         let message = v1::RemoveRequest {
             host_name: self.host_name.clone(),
             force: self.force,
@@ -201,9 +209,9 @@ impl RemovalRequest {
             leaves: self.leaves,
         };
         on_leader(
-            node,
+            &member.cluster,
             self.context(),
-            || begin(node, actor, self),
+            || begin(member, actor, self),
             &message,
             |mut leader, mut call| async move {
                 // The leader first compares etcd's members, which reads their whole databases.

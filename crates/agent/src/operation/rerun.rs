@@ -11,7 +11,7 @@ use std::path::Path;
 
 use crate::backup::blocking;
 use crate::error::AgentError;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 
 /// By name. An empty value equals a missing one.
 pub(super) type Params = BTreeMap<String, String>;
@@ -28,12 +28,12 @@ const SAMPLE_BYTES: u64 = 1 << 16;
 /// # Errors
 /// The parameters differ; the error lists each difference.
 pub(super) fn refuse_different(
-    node: &Node,
+    cluster: &Cluster,
     context: &str,
     requested: &Params,
 ) -> Result<(), AgentError> {
-    let state = node.state();
-    let init = state.operation_of(OperationKind::Init, &node.member.host_name);
+    let state = cluster.state();
+    let init = state.operation_of(OperationKind::Init, &cluster.record.host_name);
     let Some((id, init)) = init.filter(|(_, init)| init.state == OperationState::Running) else {
         return Ok(());
     };

@@ -13,8 +13,8 @@ use super::{LOG_TIMEOUT, ProgressSender, applied, no_host, on_leader};
 use crate::error::AgentError;
 use crate::reconcile::leader_loop;
 use crate::state::features;
+use crate::state::member::Member;
 use crate::state::new_leader::wait_for_reports;
-use crate::state::node::Node;
 
 pub(crate) const CONTEXT: &str = "restart a component";
 
@@ -23,22 +23,27 @@ pub(crate) const CONTEXT: &str = "restart a component";
 /// # Errors
 /// It is refused, has failed or was aborted.
 pub(crate) async fn run(
-    node: &Node,
+    member: &Member,
     actor: &str,
     request: &v1::RestartRequest,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     let component = component_of(request)?;
-    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
+    member
+        .cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(CONTEXT))?;
     // Also checked here, because an older leader does not implement the call.
     features::require(
-        node,
+        &member.cluster,
         CONTEXT,
         requirement(&begin_restart(component, &request.host)),
     )
     .await?;
-    let earlier = node
+    let earlier = member
+        .cluster
         .state()
         .running(OperationKind::Restart)
         .map(|(id, _)| id);
@@ -48,20 +53,20 @@ pub(crate) async fn run(
     };
     let id =
         on_leader(
-            node,
+            &member.cluster,
             CONTEXT,
-            || begin(node, actor, request),
+            || begin(member, actor, request),
             &message,
             |mut leader, call| async move {
                 Ok(leader.begin_restart(call).await?.into_inner().operation)
             },
         )
         .await?;
-    applied(node, CONTEXT, LOG_TIMEOUT, |state| {
+    applied(&member.cluster, CONTEXT, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&id)
     })
     .await?;
-    Follower::new(node, &progress, id, earlier == Some(id))
+    Follower::new(member, &progress, id, earlier == Some(id))
         .per_host_steps()
         .await?;
     let hosts = if request.host.is_empty() {
@@ -80,19 +85,19 @@ pub(crate) async fn run(
 /// # Errors
 /// It is refused, or this host does not lead.
 pub(crate) async fn begin(
-    node: &Node,
+    member: &Member,
     actor: &str,
     request: &v1::RestartRequest,
 ) -> Result<u64, AgentError> {
     let component = component_of(request)?;
-    wait_for_reports(node).await;
-    let state = node.state();
+    wait_for_reports(&member.cluster).await;
+    let state = member.cluster.state();
     if !request.host.is_empty() && !state.hosts.contains_key(&request.host) {
         return Err(no_host(CONTEXT, &request.host));
     }
     // A running restart was validated when it began, and the state machine rejects a second one.
     if state.running(OperationKind::Restart).is_none() {
-        match leader_loop::with_cluster_cx(node, CONTEXT, |cx| {
+        match leader_loop::with_cluster_cx(member, CONTEXT, |cx| {
             check_restart(cx, component, &request.host)
         })? {
             RestartVerdict::Unsafe(why) => {
@@ -111,7 +116,8 @@ pub(crate) async fn begin(
             RestartVerdict::Safe | RestartVerdict::Interrupts(_) => {}
         }
     }
-    let begun = node
+    let begun = member
+        .cluster
         .propose_here(actor, begin_restart(component, &request.host))
         .await;
     begun.map_err(|r| r.with_context(CONTEXT))

@@ -26,7 +26,7 @@ use crate::backup::{ProgressText, backup_error, io_error, targets};
 use crate::error::AgentError;
 use crate::lifecycle::post_removal;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time;
 
 const CONTEXT: &str = "restore a backup";
@@ -46,35 +46,35 @@ pub(crate) async fn run(
     let progress = Progress::new(sender);
     let guard = lock_membership(agent, &progress, CONTEXT).await?;
     post_removal::refuse(agent, CONTEXT)?;
-    let Some(node) = agent.node() else {
+    let Some(member) = agent.member() else {
         return clean::run(agent, actor, request, rehearsal, guard, &progress).await;
     };
-    init::resume_consensus(&node).await?;
+    init::resume_consensus(&member.cluster).await?;
     // Check this before requiring a quorum, because the advice below would suggest a recovery.
-    if rehearsal && node.state().cluster.is_some() && !is_being_created(&node) {
-        return Err(not_clean(&node));
+    if rehearsal && member.cluster.state().cluster.is_some() && !is_being_created(&member.cluster) {
+        return Err(not_clean(&member.cluster));
     }
-    caught_up(&node, CONTEXT, init::LOG_TIMEOUT).await.map_err(|error| AgentError {
+    caught_up(&member.cluster, CONTEXT, init::LOG_TIMEOUT).await.map_err(|error| AgentError {
         advice: "bring a majority of the hosts back, or run `khactl recover` first. If no host has usable etcd data, power them \
                  off, keep their disks, and restore on a clean host; see docs/disaster-recovery.md".to_owned(),
         ..error
     })?;
-    if is_being_created(&node) {
+    if is_being_created(&member.cluster) {
         return clean::run(agent, actor, request, rehearsal, guard, &progress).await;
     }
     if rehearsal {
-        return Err(not_clean(&node));
+        return Err(not_clean(&member.cluster));
     }
-    if is_rehearsal(&node.state()) {
+    if is_rehearsal(&member.cluster.state()) {
         let text = "this host is a rehearsal copy, and remains one after this restore";
         progress.warn(VERIFY, text).await;
     }
-    running::run(agent, &node, actor, request, guard, &progress).await
+    running::run(agent, &member, actor, request, guard, &progress).await
 }
 
-fn not_clean(node: &Node) -> AgentError {
-    let name = &node.member.cluster_name;
-    let (cause, advice) = if is_rehearsal(&node.state()) {
+fn not_clean(cluster: &Cluster) -> AgentError {
+    let name = &cluster.record.cluster_name;
+    let (cause, advice) = if is_rehearsal(&cluster.state()) {
         (
             format!("this host is already a rehearsal copy of cluster {name}"),
             "use `khactl status` to see it; for another rehearsal, run `khactl reset` on this host first",
@@ -91,20 +91,20 @@ fn not_clean(node: &Node) -> AgentError {
 }
 
 /// Whether a clean-host restore was interrupted on this host.
-fn is_being_created(node: &Node) -> bool {
-    let state = node.state();
-    let init = state.operation_of(OperationKind::Init, &node.member.host_name);
+fn is_being_created(cluster: &Cluster) -> bool {
+    let state = cluster.state();
+    let init = state.operation_of(OperationKind::Init, &cluster.record.host_name);
     let unfinished = init.map_or(state.operations.is_empty(), |(_, init)| {
         init.state == OperationState::Running
     });
-    node.member.is_bootstrap_host()
+    cluster.record.is_bootstrap_host()
         && (state.cluster.is_none() || (state.backups.origin.is_some() && unfinished))
 }
 
 /// Fetches and verifies the backup that a request names. A running cluster adds its own key, and expects its own ID and signer.
 async fn verify(
     agent: &Agent,
-    running: Option<&Node>,
+    running: Option<&Cluster>,
     request: &v1::RestoreRequest,
     progress: &Progress<'_>,
 ) -> Result<Verified, AgentError> {
@@ -122,18 +122,19 @@ async fn verify(
         keys,
         signer: given(&request.signer),
     };
-    if let Some(node) = running {
-        (wanted.ancestors, wanted.ancestors_complete) = crate::backup::ancestors::known(node).await;
-        wanted.keys = crate::backup::create::with_cluster_keys(node, wanted.keys);
+    if let Some(cluster) = running {
+        (wanted.ancestors, wanted.ancestors_complete) =
+            crate::backup::ancestors::known(cluster).await;
+        wanted.keys = crate::backup::create::with_cluster_keys(cluster, wanted.keys);
         wanted.signer.get_or_insert_with(|| {
-            khactl_backup::Signer::derive(node.sealing().bytes()).fingerprint()
+            khactl_backup::Signer::derive(cluster.sealing().bytes()).fingerprint()
         });
         if let Some(other) = wanted
             .cluster_id
-            .replace(node.member.cluster_id.clone())
-            .filter(|id| *id != node.member.cluster_id)
+            .replace(cluster.record.cluster_id.clone())
+            .filter(|id| *id != cluster.record.cluster_id)
         {
-            return Err(source::other_cluster(&other, &node.member.cluster_id));
+            return Err(source::other_cluster(&other, &cluster.record.cluster_id));
         }
     }
     let (source, note) = (open(running, request)?, ProgressText::default());
@@ -153,7 +154,7 @@ fn point(request: &v1::RestoreRequest) -> Point {
     }
 }
 
-fn open(running: Option<&Node>, request: &v1::RestoreRequest) -> Result<Source, AgentError> {
+fn open(running: Option<&Cluster>, request: &v1::RestoreRequest) -> Result<Source, AgentError> {
     if request.source.starts_with("s3://") {
         return bucket(running, request).map(Source::Target);
     }
@@ -175,11 +176,11 @@ fn open(running: Option<&Node>, request: &v1::RestoreRequest) -> Result<Source, 
 }
 
 fn bucket(
-    running: Option<&Node>,
+    running: Option<&Cluster>,
     request: &v1::RestoreRequest,
 ) -> Result<Arc<dyn khactl_backup::Target>, AgentError> {
     let access = request.s3.clone().unwrap_or_default();
-    let spec = running.and_then(|node| node.state().readable_spec());
+    let spec = running.and_then(|cluster| cluster.state().readable_spec());
     let mut known = spec
         .iter()
         .flat_map(|spec| &spec.backup)
@@ -204,7 +205,7 @@ fn bucket(
     let credentials = match running.zip(known) {
         _ if access.instance_credentials => S3Credentials::Instance,
         _ if !access.credentials.is_empty() => targets::parse_credentials(&access.credentials)?,
-        Some((node, (name, bucket))) => targets::credentials(node, name, bucket)?,
+        Some((cluster, (name, bucket))) => targets::credentials(cluster, name, bucket)?,
         None => {
             let advice = "specify a credentials file with `--s3-credentials FILE`";
             return Err(AgentError::new(

@@ -17,8 +17,9 @@ use super::progress::Progress;
 use crate::error::AgentError;
 use crate::pki::{issue, new_keys};
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::features;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::status::cluster_status;
 use crate::time;
 
@@ -30,20 +31,24 @@ pub(crate) const CONTEXT: &str = "rotate keys";
 /// It is refused, has failed or was aborted.
 pub(crate) async fn run(
     agent: &Agent,
-    node: &Node,
+    member: &Member,
     actor: &str,
     request: &v1::RotateRequest,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
+    member
+        .cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(CONTEXT))?;
     features::require(
-        node,
+        &member.cluster,
         CONTEXT,
         requirement(&Command::Keys(KeyCommand::Renew)),
     )
     .await?;
-    let state = node.state();
+    let state = member.cluster.state();
     let spec = state
         .readable_spec()
         .ok_or_else(|| issue::missing_from_state("spec"))?;
@@ -56,25 +61,25 @@ pub(crate) async fn run(
     let outcome = async {
         let first = usize::from(resumed.is_some());
         if let Some((id, _)) = resumed {
-            Follower::new(node, &progress, id, true)
+            Follower::new(member, &progress, id, true)
                 .per_host_steps()
                 .await?;
         }
         if first < stages.len() {
             check(
-                node,
-                &node.state(),
+                member,
+                &member.cluster.state(),
                 &spec,
                 &stages[first..].concat(),
                 request.accept_interruption,
             )
             .await?;
-            record_request(node, actor, &stages[first..]).await?;
+            record_request(&member.cluster, actor, &stages[first..]).await?;
         }
         for keys in &stages[first..] {
-            let next = generate(agent, node, &spec, keys).await?;
+            let next = generate(agent, &member.cluster, &spec, keys).await?;
             propose_and_follow(
-                node,
+                member,
                 CONTEXT,
                 actor,
                 Command::Keys(KeyCommand::Begin { next }),
@@ -85,7 +90,7 @@ pub(crate) async fn run(
         Ok(())
     };
     let outcome = outcome.await.map_err(|mut error: AgentError| {
-        let left = requested::remaining(&node.state());
+        let left = requested::remaining(&member.cluster.state());
         if !left.is_empty() {
             error.advice = format!(
                 "{}. The remaining keys are not rotated automatically: afterwards, run `{}`",
@@ -95,8 +100,10 @@ pub(crate) async fn run(
         }
         error
     });
-    if state.runs_etcd() && node.state().sealing_fingerprint() != state.sealing_fingerprint() {
-        let signer = khactl_backup::Signer::derive(node.sealing().bytes()).fingerprint();
+    if state.runs_etcd()
+        && member.cluster.state().sealing_fingerprint() != state.sealing_fingerprint()
+    {
+        let signer = khactl_backup::Signer::derive(member.cluster.sealing().bytes()).fingerprint();
         progress
             .warn(
                 "reseal",
@@ -104,7 +111,7 @@ pub(crate) async fn run(
             )
             .await;
     }
-    report_outcome(node, outcome, &stages.concat(), &progress).await
+    report_outcome(&member.cluster, outcome, &stages.concat(), &progress).await
 }
 
 /// Groups the keys into one operation per stage. The sealing key is first, so that it protects the other new keys. The agents' CA
@@ -115,37 +122,41 @@ fn stages(keys: &[Key]) -> Vec<Vec<Key>> {
 }
 
 /// Records the keys of all stages, so that `status` reports those that this command does not get to.
-async fn record_request(node: &Node, actor: &str, stages: &[Vec<Key>]) -> Result<(), AgentError> {
-    let state = node.state();
+async fn record_request(
+    cluster: &Cluster,
+    actor: &str,
+    stages: &[Vec<Key>],
+) -> Result<(), AgentError> {
+    let state = cluster.state();
     if stages.len() < 2 && requested::remaining(&state).is_empty() {
         return Ok(());
     }
     let secret = SealedSecret {
         public_pem: requested::record(&state, &stages.concat(), time::wall_ms()),
         ..issue::seal(
-            &node.sealing(),
-            &node.member.cluster_id,
+            &cluster.sealing(),
+            &cluster.record.cluster_id,
             requested::SECRET,
             &[],
         )?
     };
-    let stored = node.propose(actor, Command::SetSecret(secret)).await;
+    let stored = cluster.propose(actor, Command::SetSecret(secret)).await;
     stored.map(drop).map_err(|r| r.with_context(CONTEXT))
 }
 
 async fn generate(
     agent: &Agent,
-    node: &Node,
+    cluster: &Cluster,
     spec: &ValidSpec,
     keys: &[Key],
 ) -> Result<Vec<SealedSecret>, AgentError> {
     if keys == [Key::Sealing] {
         let key = Zeroizing::new(issue::entropy()?);
-        node.sealing_keys.add(&agent.store, &key).await?;
+        cluster.sealing_keys.add(&agent.store, &key).await?;
         return Ok(vec![new_keys::sealing_entry(&key)]);
     }
     let generate =
-        |key: &Key| new_keys::generate(*key, spec, &node.sealing(), &node.member.cluster_id);
+        |key: &Key| new_keys::generate(*key, spec, &cluster.sealing(), &cluster.record.cluster_id);
     keys.iter().map(generate).collect()
 }
 
@@ -154,14 +165,18 @@ async fn generate(
 /// # Errors
 /// There is none, or it fails.
 pub(crate) async fn resume(
-    node: &Node,
+    member: &Member,
     actor: &str,
     drop: bool,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
-    let state = node.state();
+    member
+        .cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(CONTEXT))?;
+    let state = member.cluster.state();
     let (operation, record) = state.running(OperationKind::Rotate).ok_or_else(|| {
         AgentError::new(
             codes::ROTATION_WRONG_PHASE,
@@ -182,13 +197,13 @@ pub(crate) async fn resume(
             operation,
             paused: false,
         };
-        propose_and_follow(node, CONTEXT, actor, command, &progress).await
+        propose_and_follow(member, CONTEXT, actor, command, &progress).await
     } else {
-        Follower::new(node, &progress, operation, true)
+        Follower::new(member, &progress, operation, true)
             .per_host_steps()
             .await
     };
-    report_outcome(node, outcome, &record.keys(), &progress).await
+    report_outcome(&member.cluster, outcome, &record.keys(), &progress).await
 }
 
 /// Has every host renew its certificates.
@@ -196,25 +211,30 @@ pub(crate) async fn resume(
 /// # Errors
 /// A rotation is in progress, or a host does not answer in time.
 pub(crate) async fn renew(
-    node: &Node,
+    member: &Member,
     actor: &str,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let (context, progress) = ("renew the certificates", Progress::new(sender));
-    node.barrier().await.map_err(|r| r.with_context(context))?;
-    match node
+    member
+        .cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(context))?;
+    match member
+        .cluster
         .state()
         .running(OperationKind::Rotate)
         .filter(|(_, record)| record.keys().is_empty())
     {
         Some((id, _)) => {
-            Follower::new(node, &progress, id, true)
+            Follower::new(member, &progress, id, true)
                 .per_host_steps()
                 .await?
         }
         None => {
             propose_and_follow(
-                node,
+                member,
                 context,
                 actor,
                 Command::Keys(KeyCommand::Renew),
@@ -229,12 +249,12 @@ pub(crate) async fn renew(
 
 /// Reports the result. A pause for the operator's confirmation counts as success.
 async fn report_outcome(
-    node: &Node,
+    cluster: &Cluster,
     outcome: Result<(), AgentError>,
     keys: &[Key],
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
-    let state = node.state();
+    let state = cluster.state();
     let paused = state
         .running(OperationKind::Rotate)
         .map(|(_, record)| record)
@@ -297,7 +317,7 @@ fn named(
 }
 
 async fn check(
-    node: &Node,
+    member: &Member,
     state: &ClusterState,
     spec: &ValidSpec,
     keys: &[Key],
@@ -305,7 +325,7 @@ async fn check(
 ) -> Result<(), AgentError> {
     let mut found = obstacles(spec, keys);
     found.extend(unhealthy(
-        &cluster_status::of_cluster(node).await,
+        &cluster_status::of_cluster(member).await,
         OperationKind::Rotate,
     ));
     if !found.is_empty() {

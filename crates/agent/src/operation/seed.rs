@@ -195,13 +195,13 @@ impl Prepared {
         tools: &EtcdTools,
         progress: &Progress<'_>,
     ) -> Result<Self, AgentError> {
-        let address = match agent.node() {
-            Some(node) => node.member.address,
+        let address = match agent.member() {
+            Some(member) => member.cluster.record.address,
             None => preflight::own_address(agent, "prepare etcd's data")?,
         };
-        let name = agent.node().map_or_else(
+        let name = agent.member().map_or_else(
             || agent.config.host_name.clone(),
-            |node| node.member.host_name.clone(),
+            |member| member.cluster.record.host_name.clone(),
         );
         let peer_url = format!(
             "https://{}",

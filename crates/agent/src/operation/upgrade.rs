@@ -21,8 +21,9 @@ use crate::backup::targets::open_targets;
 use crate::backup::{ProgressText, blocking, create, full, io_error};
 use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::local_store::SAFETY_BACKUP;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::status::cluster_status;
 
 pub(crate) use checks::plan;
@@ -38,15 +39,15 @@ const SAFETY_FILE: &str = "before-upgrade.tar.zst";
 /// It is refused, was rolled back, or is paused after a failure.
 pub(crate) async fn apply(
     agent: &Agent,
-    node: &Node,
+    member: &Member,
     actor: &str,
     request: &v1::UpgradeRequest,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     progress.begin(CHECK).await;
-    let (spec, bundle) = checks::prepare(node, request).await?;
-    let state = node.state();
+    let (spec, bundle) = checks::prepare(&member.cluster, request).await?;
+    let state = member.cluster.state();
     let resume = |upgrade: &Upgrade| UpgradeCommand::Begin {
         from: upgrade.from.clone(),
         to: upgrade.to.clone(),
@@ -59,7 +60,7 @@ pub(crate) async fn apply(
             resume(upgrade)
         }
         unfinished => {
-            let plan = plan(agent, node, request).await?;
+            let plan = plan(agent, member, request).await?;
             refuse(&plan.blockers)?;
             for warning in &plan.warnings {
                 progress.warn(CHECK, warning).await;
@@ -70,10 +71,10 @@ pub(crate) async fn apply(
                 return Ok(());
             }
             if let Some(upgrade) = unfinished {
-                replace_bundle(node, actor, &plan.to).await?;
+                replace_bundle(&member.cluster, actor, &plan.to).await?;
                 resume(upgrade)
             } else {
-                back_up(node, &spec, &progress).await?;
+                back_up(member, &spec, &progress).await?;
                 UpgradeCommand::Begin {
                     from: plan.from,
                     to: plan.to,
@@ -82,19 +83,19 @@ pub(crate) async fn apply(
             }
         }
     };
-    follow(node, actor, begin, &bundle, &progress).await
+    follow(member, actor, begin, &bundle, &progress).await
 }
 
 /// Begins an operation that completes the unfinished upgrade with another bundle.
-async fn replace_bundle(node: &Node, actor: &str, to: &Release) -> Result<(), AgentError> {
+async fn replace_bundle(cluster: &Cluster, actor: &str, to: &Release) -> Result<(), AgentError> {
     // The upgrade may have been resumed or completed during the checks.
-    let state = node.state();
+    let state = cluster.state();
     refuse(&replacement::plan(&state, to).map_or_else(
         || vec!["the upgrade in progress has changed during the checks".to_owned()],
         |plan| plan.blockers,
     ))?;
     for command in replacement::commands(&state, to) {
-        let proposed = node.propose(actor, command).await;
+        let proposed = cluster.propose(actor, command).await;
         proposed.map_err(|r| r.with_context(CONTEXT))?;
     }
     Ok(())
@@ -105,21 +106,25 @@ async fn replace_bundle(node: &Node, actor: &str, to: &Release) -> Result<(), Ag
 /// # Errors
 /// That is no longer possible, or it fails.
 pub(crate) async fn roll_back(
-    node: &Node,
+    member: &Member,
     actor: &str,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let (context, progress) = ("roll back the upgrade", Progress::new(sender));
-    node.barrier().await.map_err(|r| r.with_context(context))?;
-    let state = node.state();
+    member
+        .cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(context))?;
+    let state = member.cluster.state();
     let upgrade = state.upgrades.current.as_ref();
-    if let Some(warning) = refuse_newer_kubelets(node, context).await? {
+    if let Some(warning) = refuse_newer_kubelets(member, context).await? {
         progress.warn(CHECK, &warning).await;
     }
     let command = Command::Upgrade(UpgradeCommand::RollBack { why: String::new() });
-    let outcome = propose_and_follow(node, context, actor, command, &progress).await;
+    let outcome = propose_and_follow(member, context, actor, command, &progress).await;
     // A rollback that the leader began ends as a failed upgrade.
-    if upgrade.is_none() || node.state().upgrades.current.is_some() {
+    if upgrade.is_none() || member.cluster.state().upgrades.current.is_some() {
         outcome?;
     }
     let from = upgrade
@@ -139,10 +144,10 @@ pub(crate) async fn roll_back(
 /// # Errors
 /// A kubelet is newer than the version that a rollback leads to.
 pub(crate) async fn refuse_newer_kubelets(
-    node: &Node,
+    member: &Member,
     context: &str,
 ) -> Result<Option<String>, AgentError> {
-    let state = node.state();
+    let state = member.cluster.state();
     let upgrade = state.upgrades.current.as_ref();
     let upgrade = upgrade
         .filter(|upgrade| upgrade.changes_kubernetes_minor() && state.upgrade_is_reversible());
@@ -150,7 +155,7 @@ pub(crate) async fn refuse_newer_kubelets(
     else {
         return Ok(None);
     };
-    match checks::kubelets(node)
+    match checks::kubelets(member)
         .await
         .map(|kubelets| kubelet_skew(&kubelets, old))
     {
@@ -169,24 +174,33 @@ pub(crate) async fn refuse_newer_kubelets(
 /// # Errors
 /// No upgrade awaits that, the cluster is unhealthy, or it fails.
 pub(crate) async fn finalize(
-    node: &Node,
+    member: &Member,
     actor: &str,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
-    let upgrade = node.state().upgrades.current.clone();
+    member
+        .cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(CONTEXT))?;
+    let upgrade = member.cluster.state().upgrades.current.clone();
     if upgrade
         .as_ref()
         .is_some_and(|upgrade| upgrade.goal == Stage::Emulated)
     {
         refuse(&unhealthy(
-            &cluster_status::of_cluster(node).await,
+            &cluster_status::of_cluster(member).await,
             OperationKind::Upgrade,
         ))?;
     }
-    let bundle = node.state().upgrade_target().unwrap_or_default().bundle;
-    follow(node, actor, UpgradeCommand::Finalize, &bundle, &progress).await
+    let bundle = member
+        .cluster
+        .state()
+        .upgrade_target()
+        .unwrap_or_default()
+        .bundle;
+    follow(member, actor, UpgradeCommand::Finalize, &bundle, &progress).await
 }
 
 fn refuse(blockers: &[String]) -> Result<(), AgentError> {
@@ -202,15 +216,15 @@ fn refuse(blockers: &[String]) -> Result<(), AgentError> {
 }
 
 async fn follow(
-    node: &Node,
+    member: &Member,
     actor: &str,
     command: UpgradeCommand,
     bundle: &str,
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
     let outcome =
-        propose_and_follow(node, CONTEXT, actor, Command::Upgrade(command), progress).await;
-    let state = node.state();
+        propose_and_follow(member, CONTEXT, actor, Command::Upgrade(command), progress).await;
+    let state = member.cluster.state();
     let rolled_back = |why: &str| {
         let advice =
             "the cluster runs the previous binaries; fix the cause, then run the command again";
@@ -248,7 +262,11 @@ async fn follow(
     Ok(())
 }
 
-async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Result<(), AgentError> {
+async fn back_up(
+    member: &Member,
+    spec: &ValidSpec,
+    progress: &Progress<'_>,
+) -> Result<(), AgentError> {
     let detail = ProgressText::default();
     let on_progress = |done: u64, total: u64| {
         drop(detail.send_replace(format!("{} of {} MiB", done >> 20, total >> 20)));
@@ -256,15 +274,15 @@ async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Resu
     let take = async {
         match &spec.backup {
             Some(backup) => Ok(full::store(
-                node,
+                member,
                 backup,
-                &open_targets(node, backup),
+                &open_targets(&member.cluster, backup),
                 FullKind::Milestone,
                 &on_progress,
             )
             .await?
             .warnings),
-            None => safety_backup(node, &on_progress).await,
+            None => safety_backup(member, &on_progress).await,
         }
     };
     for warning in progress.during(BACKUP, &detail, take).await? {
@@ -276,11 +294,11 @@ async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Resu
 
 /// Takes a local backup that replaces the previous upgrade's, and returns warnings.
 async fn safety_backup(
-    node: &Node,
+    member: &Member,
     on_progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Vec<String>, AgentError> {
-    let _guard = node.backup.full.lock().await;
-    let directory = node.config.data(SAFETY_BACKUP);
+    let _guard = member.backup.full.lock().await;
+    let directory = member.cluster.config.data(SAFETY_BACKUP);
     let (partial, path) = (directory.join("partial"), directory.join(SAFETY_FILE));
     let failed = |error| host_error(create::CONTEXT, &error);
     files::ensure_dir(&directory, Attributes::mode(0o700))
@@ -295,7 +313,7 @@ async fn safety_backup(
             .mode(0o600)
             .open(&partial);
         let taken = create::take(
-            node,
+            member,
             FullKind::Milestone,
             None,
             file.map_err(failed)?,

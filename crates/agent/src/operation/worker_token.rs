@@ -15,7 +15,7 @@ use crate::error::AgentError;
 use crate::pki::api_client::api;
 use crate::pki::issue::{self, missing_from_state};
 use crate::reconcile::workloads::builtin;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::status::workloads;
 use crate::time;
 
@@ -36,7 +36,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// # Errors
 /// The request has a limit that worker tokens cannot enforce, or the API rejects the token or kubeadm's objects.
 pub(crate) async fn create(
-    node: &Node,
+    member: &Member,
     actor: &str,
     request: &v1::CreateTokenRequest,
 ) -> Result<v1::CreateTokenResponse, AgentError> {
@@ -48,8 +48,8 @@ pub(crate) async fn create(
             "omit --uses and --host; use a short --ttl, or revoke the token after the join",
         ));
     }
-    require_api(node, CREATE, "a worker token").await?;
-    let state = node.state();
+    require_api(&member.cluster, CREATE, "a worker token").await?;
+    let state = member.cluster.state();
     let spec = state
         .readable_spec()
         .ok_or_else(|| missing_from_state("spec"))?;
@@ -59,11 +59,11 @@ pub(crate) async fn create(
         .ok_or_else(|| missing_from_state("kubernetes"))?
         .pin
         .to_hex();
-    let stored = builtin::store(node, actor, KUBEADM, &spec, 0).await;
+    let stored = builtin::store(&member.cluster, actor, KUBEADM, &spec, 0).await;
     stored.map_err(|r| r.with_context(CREATE))?;
-    let kept = await_objects(node).await?;
+    let kept = await_objects(member).await?;
 
-    let api = api(node).await?;
+    let api = api(member).await?;
     let token = WorkerToken::new(issue::entropy()?, issue::entropy()?);
     let expires_at_ms = time::wall_ms().saturating_add_unsigned(request.ttl_ms) / 1000 * 1000;
     token
@@ -113,10 +113,10 @@ pub(crate) async fn create(
 }
 
 /// Waits until kubeadm's objects are applied. Returns an advisory about existing objects that khactl left unchanged.
-async fn await_objects(node: &Node) -> Result<Option<Problem>, AgentError> {
+async fn await_objects(member: &Member) -> Result<Option<Problem>, AgentError> {
     let deadline = time::boot_ms() + APPLY_MS;
     loop {
-        let listed = workloads::list(node, KUBEADM).await;
+        let listed = workloads::list(member, KUBEADM).await;
         let sets = listed
             .map(|answer| serde_json::from_str::<Vec<SetStatus>>(&answer.json).unwrap_or_default());
         let (why, is_final) = match sets.as_deref() {
@@ -156,12 +156,12 @@ async fn await_objects(node: &Node) -> Result<Option<Problem>, AgentError> {
 }
 
 /// Adds the worker tokens to a list, or a warning if the API does not answer.
-pub(crate) async fn add_to_list(node: &Node, list: &mut v1::ListTokensResponse) {
-    if !node.state().runs_etcd() {
+pub(crate) async fn add_to_list(member: &Member, list: &mut v1::ListTokensResponse) {
+    if !member.cluster.state().runs_etcd() {
         return;
     }
     let read = async {
-        let api = api(node).await.map_err(|error| error.cause)?;
+        let api = api(member).await.map_err(|error| error.cause)?;
         token::list(&api).await.map_err(|error| error.to_string())
     };
     let read = tokio::time::timeout(LIST_TIMEOUT, read).await;
@@ -185,15 +185,15 @@ pub(crate) async fn add_to_list(node: &Node, list: &mut v1::ListTokensResponse) 
 ///
 /// # Errors
 /// The API does not answer.
-pub(crate) async fn revoke(node: &Node, actor: &str, id: &str) -> Result<bool, AgentError> {
+pub(crate) async fn revoke(member: &Member, actor: &str, id: &str) -> Result<bool, AgentError> {
     let context = "revoke a token";
     // A join token that was just created on another host must not be looked for in the API.
-    let _ = node.barrier().await;
-    let state = node.state();
+    let _ = member.cluster.barrier().await;
+    let state = member.cluster.state();
     if state.tokens.contains_key(id) || !state.runs_etcd() || !token::is_id(id) {
         return Ok(false);
     }
-    let revoked = token::revoke(&api(node).await?, id)
+    let revoked = token::revoke(&api(member).await?, id)
         .await
         .map_err(|error| api_error(context, &error))?;
     if revoked {

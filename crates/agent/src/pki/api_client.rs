@@ -10,7 +10,8 @@ use crate::error::AgentError;
 use crate::pki::clients::Client;
 use crate::pki::issue::missing_from_state;
 use crate::pki::kubeconfig::{self, MASTERS};
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::time::now_s;
 
 const CONTEXT: &str = "connect to the Kubernetes API";
@@ -21,9 +22,9 @@ const REPLACE_AFTER_S: i64 = 3_600;
 ///
 /// # Errors
 /// The cluster state has no Kubernetes CA.
-pub(crate) async fn api(node: &Node) -> Result<Api, AgentError> {
-    let mut client = node.workloads.client.lock().await;
-    let (now_s, state) = (now_s(), node.state());
+pub(crate) async fn api(member: &Member) -> Result<Api, AgentError> {
+    let mut client = member.workloads.client.lock().await;
+    let (now_s, state) = (now_s(), member.cluster.state());
     if let Some((signed_s, revision, api)) = &*client
         && (0..REPLACE_AFTER_S).contains(&(now_s - signed_s))
         && *revision == state.keys.revision
@@ -33,7 +34,11 @@ pub(crate) async fn api(node: &Node) -> Result<Api, AgentError> {
     let spec = state
         .readable_spec()
         .ok_or_else(|| missing_from_state("spec"))?;
-    let api = api_at(node, (Ipv4Addr::LOCALHOST, spec.balancer.port).into()).await?;
+    let api = api_at(
+        &member.cluster,
+        (Ipv4Addr::LOCALHOST, spec.balancer.port).into(),
+    )
+    .await?;
     *client = Some((now_s, state.keys.revision, api.clone()));
     Ok(api)
 }
@@ -42,13 +47,13 @@ pub(crate) async fn api(node: &Node) -> Result<Api, AgentError> {
 ///
 /// # Errors
 /// As [`api`].
-pub(crate) async fn api_at(node: &Node, address: SocketAddr) -> Result<Api, AgentError> {
+pub(crate) async fn api_at(cluster: &Cluster, address: SocketAddr) -> Result<Api, AgentError> {
     let client = Client {
-        user: &format!("khactl:host:{}", node.member.host_name),
+        user: &format!("khactl:host:{}", cluster.record.host_name),
         group: Some(MASTERS),
         life: CERT_LIFETIME,
     };
-    let issued = kubeconfig::issue(node, &format!("https://{address}"), &client);
+    let issued = kubeconfig::issue(cluster, &format!("https://{address}"), &client);
     let (yaml, _) = issued.map_err(|error| error.with_context(CONTEXT))?;
     let api = Api::from_kubeconfig(&yaml).await;
     api.map_err(|error| AgentError::new(codes::PKI_ERROR, CONTEXT, error, "report this as a bug"))

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use super::issue::{load_ca, pki_error, serial};
 use crate::error::AgentError;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time::now_s;
 
 /// The subject and lifetime of a new client certificate.
@@ -33,13 +33,13 @@ impl Issued {
 /// # Errors
 /// The cluster state lacks that CA.
 pub(crate) fn issue(
-    node: &Node,
+    cluster: &Cluster,
     issuer: CaName,
     client: &Client<'_>,
     context: &str,
 ) -> Result<Issued, AgentError> {
     let to_error = |error: PkiError| pki_error(context, &error);
-    let ca = load_ca(&node.state(), &node.sealing(), issuer)?;
+    let ca = load_ca(&cluster.state(), &cluster.sealing(), issuer)?;
     let profile = CertProfile {
         issuer,
         common_name: client.user.to_owned(),

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use crate::error::AgentError;
 use crate::pki::clients::{self, Client};
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 
 const USER: &str = "khactl:health-check";
 
@@ -19,11 +19,11 @@ impl HealthClient {
     ///
     /// # Errors
     /// The cluster state has no Kubernetes CA.
-    pub(crate) fn pem(&mut self, node: &Node, day: Option<i64>) -> Result<&str, AgentError> {
-        let day = day.map(|day| (day, node.state().keys.revision));
+    pub(crate) fn pem(&mut self, cluster: &Cluster, day: Option<i64>) -> Result<&str, AgentError> {
+        let day = day.map(|day| (day, cluster.state().keys.revision));
         if self.0.as_ref().map(|(issued, _)| *issued) != day {
             self.0 = day
-                .map(|day| issue(node).map(|pem| (day, pem)))
+                .map(|day| issue(cluster).map(|pem| (day, pem)))
                 .transpose()?;
         }
         Ok(self.0.as_ref().map_or("", |(_, pem)| pem))
@@ -34,12 +34,12 @@ impl HealthClient {
 ///
 /// # Errors
 /// The cluster state has no Kubernetes CA.
-pub(crate) fn issue(node: &Node) -> Result<Zeroizing<String>, AgentError> {
+pub(crate) fn issue(cluster: &Cluster) -> Result<Zeroizing<String>, AgentError> {
     let client = Client {
         user: USER,
         group: None,
         life: CERT_LIFETIME,
     };
     let context = "issue the client certificate for health checks";
-    Ok(clients::issue(node, CaName::Kubernetes, &client, context)?.pem())
+    Ok(clients::issue(cluster, CaName::Kubernetes, &client, context)?.pem())
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use zeroize::Zeroizing;
 
 use crate::error::AgentError;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time;
 use crate::time::now_s;
 
@@ -203,15 +203,15 @@ pub(crate) fn sign(
 /// # Errors
 /// The leader rejects the request or does not respond.
 pub(crate) async fn request_certificate(
-    node: &Node,
+    cluster: &Cluster,
     cert_kind: &str,
     csr_pem: String,
 ) -> Result<String, AgentError> {
-    let Some(leader) = node.leader_address() else {
-        let host_name = &node.member.host_name;
+    let Some(leader) = cluster.leader_address() else {
+        let host_name = &cluster.record.host_name;
         return sign(
-            &node.state(),
-            &node.sealing(),
+            &cluster.state(),
+            &cluster.sealing(),
             host_name,
             cert_kind,
             &csr_pem,
@@ -221,7 +221,8 @@ pub(crate) async fn request_certificate(
         leaf: cert_kind.to_owned(),
         csr_pem,
     };
-    node.peer(leader)
+    cluster
+        .peer(leader)
         .sign(time::within(SIGN_TIMEOUT, request))
         .await
         .map(|answer| answer.into_inner().certificate_pem)

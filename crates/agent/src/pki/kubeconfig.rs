@@ -10,8 +10,9 @@ use zeroize::Zeroizing;
 
 use super::clients::{self, Client};
 use super::issue::missing_from_state;
+use crate::config::Config;
 use crate::error::AgentError;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 
 pub(crate) const CONTEXT: &str = "create a kubeconfig";
 /// The group that RBAC cannot restrict.
@@ -26,12 +27,12 @@ const NAME_BYTES_MAX: usize = 253;
 /// # Errors
 /// The request is invalid, the cluster is in external mode, or this host has no such certificate.
 pub(crate) fn for_user(
-    node: &Node,
+    cluster: &Cluster,
     actor: &str,
     request: &v1::KubeconfigRequest,
 ) -> Result<v1::KubeconfigResponse, AgentError> {
     let client = requested(request)?;
-    let state = node.state();
+    let state = cluster.state();
     let spec = state
         .readable_spec()
         .ok_or_else(|| missing_from_state("spec"))?;
@@ -49,7 +50,7 @@ pub(crate) fn for_user(
     }
     let (yaml, expires_at_ms) = match client {
         Some(client) => {
-            let (yaml, not_after_s) = issue(node, &server, &client)?;
+            let (yaml, not_after_s) = issue(cluster, &server, &client)?;
             tracing::info!(
                 actor,
                 user = client.user,
@@ -61,11 +62,11 @@ pub(crate) fn for_user(
         }
         None => (
             render(
-                node,
+                cluster,
                 &server,
                 ADMIN,
-                &read(node, "admin.crt")?,
-                &read(node, "admin.key")?,
+                &read(&cluster.config, "admin.crt")?,
+                &read(&cluster.config, "admin.key")?,
             )?,
             0,
         ),
@@ -132,23 +133,29 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Agen
 
 /// Returns a kubeconfig with a new certificate, and its expiry in seconds since the Unix epoch.
 pub(super) fn issue(
-    node: &Node,
+    cluster: &Cluster,
     server: &str,
     client: &Client<'_>,
 ) -> Result<(Zeroizing<String>, i64), AgentError> {
-    let issued = clients::issue(node, CaName::Kubernetes, client, CONTEXT)?;
-    let yaml = render(node, server, client.user, &issued.certificate, &issued.key)?;
+    let issued = clients::issue(cluster, CaName::Kubernetes, client, CONTEXT)?;
+    let yaml = render(
+        cluster,
+        server,
+        client.user,
+        &issued.certificate,
+        &issued.key,
+    )?;
     Ok((yaml, issued.facts.not_after_s))
 }
 
 fn render(
-    node: &Node,
+    cluster: &Cluster,
     server: &str,
     user: &str,
     certificate_pem: &str,
     key_pem: &str,
 ) -> Result<Zeroizing<String>, AgentError> {
-    let state = node.state();
+    let state = cluster.state();
     let spec = state
         .readable_spec()
         .ok_or_else(|| missing_from_state("spec"))?;
@@ -166,8 +173,8 @@ fn render(
     Ok(kubeconfig.render())
 }
 
-fn read(node: &Node, file: &str) -> Result<String, AgentError> {
-    let path = node.config.data(&format!("pki/khad/{file}"));
+fn read(config: &Config, file: &str) -> Result<String, AgentError> {
+    let path = config.data(&format!("pki/khad/{file}"));
     std::fs::read_to_string(&path).map_err(|error| {
         AgentError::new(
             codes::ADMIN_CERTIFICATE_UNREADABLE,

@@ -23,8 +23,9 @@ use crate::error::AgentError;
 use crate::net::{LiveCertificate, TlsFiles};
 use crate::pki::{issue, trust};
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::local_store::LocalStore;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::state::views::AgentCertificate;
 use crate::time;
 use crate::time::now_s;
@@ -62,30 +63,30 @@ impl Need {
 }
 
 /// Starts the task that renews the certificate in `live`.
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, live: Arc<LiveCertificate>) {
     let stopping = agent.tasks.stopping();
-    let (store, node) = (agent.store.clone(), Arc::clone(node));
+    let (store, member) = (agent.store.clone(), Arc::clone(member));
     agent.tasks.spawn("renew the certificate", async move {
         tokio::select! {
-            () = renewal_loop(&store, &node, &live) => {}
+            () = renewal_loop(&store, &member, &live) => {}
             () = stopping => {}
         }
     });
 }
 
 /// Returns once this host is removed from the cluster, because its keys are then deleted.
-async fn renewal_loop(store: &LocalStore, node: &Node, live: &LiveCertificate) {
-    while node.membership.removed().is_none() {
-        let revision = keys_revision(node);
-        let outcome = reconcile(store, node, live, revision.is_some()).await;
+async fn renewal_loop(store: &LocalStore, member: &Member, live: &LiveCertificate) {
+    while member.membership.removed().is_none() {
+        let revision = keys_revision(&member.cluster);
+        let outcome = reconcile(store, member, live, revision.is_some()).await;
         let pause = if outcome.is_ok() {
             CHECK_INTERVAL
         } else {
             RETRY_DELAY
         };
-        publish(node, outcome, revision);
+        publish(member, outcome, revision);
         let rotated = async {
-            while keys_revision(node) == revision {
+            while keys_revision(&member.cluster) == revision {
                 time::pause(KEYS_POLL_INTERVAL).await;
             }
         };
@@ -97,25 +98,25 @@ async fn renewal_loop(store: &LocalStore, node: &Node, live: &LiveCertificate) {
 }
 
 /// `None` until a quorum has confirmed the state: an outdated one would bring back a CA that has been dropped.
-fn keys_revision(node: &Node) -> Option<u64> {
-    let confirmed = node.confirmed.load(Ordering::Acquire);
-    confirmed.then(|| node.state().keys.revision)
+fn keys_revision(cluster: &Cluster) -> Option<u64> {
+    let confirmed = cluster.confirmed.load(Ordering::Acquire);
+    confirmed.then(|| cluster.state().keys.revision)
 }
 
 async fn reconcile(
     store: &LocalStore,
-    node: &Node,
+    member: &Member,
     live: &LiveCertificate,
     confirmed: bool,
 ) -> Result<i64, AgentError> {
-    let state = node.state();
+    let state = member.cluster.state();
     let rotated = confirmed && state.keys.revision > 0;
     if rotated {
         trust::follow_cas(store, live, &state).await?;
     }
-    let not_after_s = renew_if_due(store, node, live, rotated).await?;
+    let not_after_s = renew_if_due(store, member, live, rotated).await?;
     if rotated {
-        trust::fetch_sealing_keys(store, node, &state).await?;
+        trust::fetch_sealing_keys(store, &member.cluster, &state).await?;
     }
     Ok(not_after_s)
 }
@@ -135,18 +136,18 @@ async fn sleep_unless_clock_steps(pause: Duration) {
 /// Renews the certificate if necessary. Returns the expiry of the certificate that is in use afterwards.
 async fn renew_if_due(
     store: &LocalStore,
-    node: &Node,
+    member: &Member,
     live: &LiveCertificate,
     rotated: bool,
 ) -> Result<i64, AgentError> {
     let files = store.tls().await?;
     let facts = facts_of(&files.cert_pem)?;
-    let host_id = node.member.host_id;
+    let host_id = member.cluster.record.host_id;
     // The other hosts verify a new address by this certificate before they record it.
-    let address = node.member.address;
+    let address = member.cluster.record.address;
     let has_address = facts.sans.iter().any(|san| san.parse() == Ok(address));
     let superseded = || {
-        let state = node.state();
+        let state = member.cluster.state();
         let issuer = issue::issuer_of(&state, &files.cert_pem);
         issuer.is_none_or(|ca| is_superseded(&state, &ca, facts.not_before_s, now_s()))
     };
@@ -158,11 +159,13 @@ async fn renew_if_due(
     if need == Need::Nothing {
         return Ok(facts.not_after_s);
     }
-    node.leaf
+    member
+        .views
+        .certificate
         .send_modify(|known| known.not_after_s = Some(facts.not_after_s));
     let key = CertKey::from_pem("agent", &files.key_pem)
         .map_err(|error| issue::pki_error(CONTEXT, &error))?;
-    let host_name = &node.member.host_name;
+    let host_name = &member.cluster.record.host_name;
     let csr_pem = key
         .request(host_name)
         .map_err(|error| issue::pki_error(CONTEXT, &error))?;
@@ -170,13 +173,13 @@ async fn renew_if_due(
     let certificate_pem = match need {
         Need::LocalReissue => {
             require_clock_after_ca_start(&facts_of(&files.ca_pem)?, now_s())?;
-            let mut state = ClusterState::clone(&node.state());
+            let mut state = ClusterState::clone(&member.cluster.state());
             if let Some(host) = state.hosts.get_mut(host_name) {
                 host.address = address;
             }
-            issue::sign(&state, &node.sealing(), host_name, cert, &csr_pem)?
+            issue::sign(&state, &member.cluster.sealing(), host_name, cert, &csr_pem)?
         }
-        _ if node.raft.leader().is_none() => {
+        _ if member.cluster.raft.leader().is_none() => {
             return Err(AgentError::new(
                 codes::NO_QUORUM,
                 CONTEXT,
@@ -184,7 +187,7 @@ async fn renew_if_due(
                 "run `khactl status` to check the agents",
             ));
         }
-        _ => issue::request_certificate(node, cert, csr_pem).await?,
+        _ => issue::request_certificate(&member.cluster, cert, csr_pem).await?,
     };
     let not_after_s = install(
         store,
@@ -287,8 +290,8 @@ fn require_clock_after_ca_start(ca: &CertFacts, now_s: i64) -> Result<(), AgentE
 }
 
 /// Publishes the outcome for the host report, and logs each problem once.
-fn publish(node: &Node, outcome: Result<i64, AgentError>, revision: Option<u64>) {
-    node.leaf.send_if_modified(|known| {
+fn publish(member: &Member, outcome: Result<i64, AgentError>, revision: Option<u64>) {
+    member.views.certificate.send_if_modified(|known| {
         let updated = match outcome {
             Ok(not_after_s) => AgentCertificate {
                 not_after_s: Some(not_after_s),
@@ -297,7 +300,7 @@ fn publish(node: &Node, outcome: Result<i64, AgentError>, revision: Option<u64>)
             },
             Err(error) => AgentCertificate {
                 not_after_s: known.not_after_s,
-                problem: Some(problem(&node.member.host_name, &error)),
+                problem: Some(problem(&member.cluster.record.host_name, &error)),
                 keys_revision: 0,
             },
         };
@@ -308,7 +311,7 @@ fn publish(node: &Node, outcome: Result<i64, AgentError>, revision: Option<u64>)
             tracing::warn!(code = problem.code, "{}", problem.text);
         }
         *known = updated;
-        node.changed.notify_one();
+        member.wakeups.host.notify_one();
         true
     });
 }

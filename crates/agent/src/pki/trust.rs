@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::error::AgentError;
 use crate::net::{LiveCertificate, TlsFiles};
+use crate::state::cluster::Cluster;
 use crate::state::local_store::LocalStore;
-use crate::state::node::Node;
 use crate::time;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -18,23 +18,23 @@ const END: &str = "-----END CERTIFICATE-----";
 /// Fetches the active and the next sealing key from the other hosts, if this one lacks them. They never pass through the log.
 pub(super) async fn fetch_sealing_keys(
     store: &LocalStore,
-    node: &Node,
+    cluster: &Cluster,
     state: &ClusterState,
 ) -> Result<(), AgentError> {
     let next = state
         .next_key(Key::Sealing)
         .map(|key| key.public_pem.as_str());
     'keys: for fingerprint in state.sealing_fingerprint().into_iter().chain(next) {
-        if node.sealing().find(fingerprint).is_some() {
+        if cluster.sealing().find(fingerprint).is_some() {
             continue;
         }
         for host in state
             .hosts
             .values()
-            .filter(|host| host.id != node.member.host_id)
+            .filter(|host| host.id != cluster.record.host_id)
         {
             let request = time::within(ANSWER_TIMEOUT, v1::SealingKeysRequest {});
-            let answer = node
+            let answer = cluster
                 .peer(host.agent_address())
                 .sealing_keys(request)
                 .await
@@ -42,7 +42,7 @@ pub(super) async fn fetch_sealing_keys(
             let theirs =
                 answer.and_then(|answer| SealingKey::from_slice(&answer.get_ref().keys).ok());
             if let Some(key) = theirs.as_ref().and_then(|theirs| theirs.find(fingerprint)) {
-                node.sealing_keys.add(store, key).await?;
+                cluster.sealing_keys.add(store, key).await?;
                 continue 'keys;
             }
         }

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::error::AgentError;
+use crate::state::cluster::Cluster;
 use crate::state::current_spec::running_specs;
-use crate::state::node::Node;
 use crate::time;
 
 /// The largest file that is compared between hosts.
@@ -40,7 +40,11 @@ pub(crate) struct Survey {
 impl Survey {
     /// Has each host inspect the `files` that its role uses. If an encryption config is among them, every host must respond, including
     /// witnesses and hosts being removed: an older agent that became leader would roll the change back.
-    pub(crate) async fn of(node: &Node, state: &ClusterState, files: &BTreeSet<FileUse>) -> Self {
+    pub(crate) async fn of(
+        cluster: &Cluster,
+        state: &ClusterState,
+        files: &BTreeSet<FileUse>,
+    ) -> Self {
         let mut files = files.clone();
         files.retain(|file| !spec_files::is_managed(file));
         let files = &files;
@@ -50,7 +54,8 @@ impl Survey {
                 || (host.removal.is_none() && files.iter().any(|file| file.applies_to(host.role)))
         };
         let hosts = state.hosts.values().filter(concerned);
-        let requests = hosts.map(|host| async move { (host, inspect_on(node, host, files).await) });
+        let requests =
+            hosts.map(|host| async move { (host, inspect_on(cluster, host, files).await) });
         let mut survey = Self::default();
         for (host, answer) in join_all(requests).await {
             match answer {
@@ -90,18 +95,22 @@ impl Survey {
 }
 
 async fn inspect_on(
-    node: &Node,
+    cluster: &Cluster,
     host: &Host,
     files: &BTreeSet<FileUse>,
 ) -> Result<Inspection, String> {
     let mut files = files.clone();
     files.retain(|file| file.applies_to(host.role));
-    if host.id == node.member.host_id {
+    if host.id == cluster.record.host_id {
         return Ok(inspect(files).await);
     }
     let json = serde_json::to_string(&files).map_err(|error| error.to_string())?;
     let request = time::within(HOST_TIMEOUT, v1::InspectFilesRequest { json });
-    match node.peer(host.agent_address()).inspect_files(request).await {
+    match cluster
+        .peer(host.agent_address())
+        .inspect_files(request)
+        .await
+    {
         Ok(answer) => serde_json::from_str(&answer.into_inner().json).map_err(|e| e.to_string()),
         Err(status) if status.code() == tonic::Code::Unimplemented => {
             Err("its khad is older than 0.2.0".to_owned())
@@ -195,7 +204,7 @@ pub(crate) struct JoinCheck {
 impl JoinCheck {
     /// For a host of that name and role. During a rollout a joiner starts with the older arguments, so it needs the files of both.
     pub(crate) async fn prepare(
-        node: &Node,
+        cluster: &Cluster,
         state: &ClusterState,
         joiner: &str,
         role: Role,
@@ -206,7 +215,7 @@ impl JoinCheck {
         shared.retain(|file| file.access == Access::ReadShared);
         let mut others = state.clone();
         others.hosts.remove(joiner);
-        let members = Survey::of(node, &others, &shared).await;
+        let members = Survey::of(cluster, &others, &shared).await;
         Self { wanted, members }
     }
 

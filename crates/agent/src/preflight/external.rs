@@ -11,7 +11,7 @@ use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::vip::health_ca;
 
 /// A healthy API server responds within milliseconds, but the first request can be slow on a busy host.
@@ -110,9 +110,9 @@ fn verifying_probe(address: SocketAddr, path: &str, pem: String) -> Result<Probe
 ///
 /// # Errors
 /// A user-facing reason for the failure.
-pub(crate) async fn answers_at_vip(node: &Node, spec: &ValidSpec) -> Result<(), String> {
+pub(crate) async fn answers_at_vip(member: &Member, spec: &ValidSpec) -> Result<(), String> {
     let vip = {
-        let view = node.host_view.borrow();
+        let view = member.views.host.borrow();
         view.report.as_ref().and_then(|report| report.vip.clone())
     };
     let Some(vip) = vip else {
@@ -121,7 +121,7 @@ pub(crate) async fn answers_at_vip(node: &Node, spec: &ValidSpec) -> Result<(), 
     if !vip.backends.iter().any(|(_, healthy)| *healthy) {
         // khavip reports only that the backends fail, so probe them for the reason.
         let mut reasons = Vec::new();
-        for address in known_backends(spec, node.member.address) {
+        for address in known_backends(spec, member.cluster.record.address) {
             if let Err(reason) = check_backend(&spec.balancer.health, address).await {
                 reasons.push(reason);
             }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::error::AgentError;
 use crate::pki::health_client;
 use crate::preflight::external;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::vip::health_ca;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Lists each API server's response.
 pub(crate) async fn validate_change(
     context: &str,
-    node: &Node,
+    cluster: &Cluster,
     state: &ClusterState,
     current: &ValidSpec,
     next: &ValidSpec,
@@ -34,13 +34,13 @@ pub(crate) async fn validate_change(
     let servers = api_servers(state, next);
     let mut failures = Vec::new();
     for address in &servers {
-        match check_backend(node, current, &next.balancer.health, *address).await {
+        match check_backend(cluster, current, &next.balancer.health, *address).await {
             Ok(()) => return Ok(()),
             Err(reason) => failures.push(format!("{address}: {reason}")),
         }
     }
     for address in servers {
-        if check_backend(node, current, &current.balancer.health, address)
+        if check_backend(cluster, current, &current.balancer.health, address)
             .await
             .is_ok()
         {
@@ -60,12 +60,12 @@ pub(crate) async fn validate_change(
 
 /// Probes as the balancers would, with their client certificate if the API servers of `current` require one.
 async fn check_backend(
-    node: &Node,
+    cluster: &Cluster,
     current: &ValidSpec,
     health: &HealthSpec,
     address: SocketAddr,
 ) -> Result<(), String> {
-    let state = node.state();
+    let state = cluster.state();
     let ca = state.trusted_pem(Key::Kubernetes);
     let Some(ca) = ca.filter(|_| current.control_plane.may_reject_anonymous()) else {
         return external::check_backend(health, address).await;
@@ -74,7 +74,7 @@ async fn check_backend(
         "" => ca,
         path => health_ca::read(path)?,
     };
-    let identity = health_client::issue(node).map_err(|error| error.cause)?;
+    let identity = health_client::issue(cluster).map_err(|error| error.cause)?;
     let material = TlsMaterial {
         ca_pem: ca_pem.into_bytes(),
         identity: Some((identity.as_bytes().to_vec(), identity.as_bytes().to_vec())),

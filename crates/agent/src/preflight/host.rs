@@ -85,7 +85,7 @@ async fn disk(agent: &Agent) -> (Finding, Option<u32>) {
 
 /// The cluster's active spec, if this host is a member.
 pub(super) fn active_spec(agent: &Agent) -> Option<ValidSpec> {
-    agent.node()?.state().readable_spec()
+    agent.member()?.cluster.state().readable_spec()
 }
 
 /// The names of other hosts that appear in the spec or the cluster state.
@@ -95,8 +95,8 @@ fn other_hosts(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<String> {
         other_hosts.extend(spec.vip.preference.iter().cloned());
         other_hosts.extend(spec.balancer.weights.keys().cloned());
     }
-    if let Some(node) = agent.node() {
-        other_hosts.extend(node.state().hosts.keys().cloned());
+    if let Some(member) = agent.member() {
+        other_hosts.extend(member.cluster.state().hosts.keys().cloned());
     }
     other_hosts.remove(&agent.config.host_name);
     other_hosts.into_iter().collect()

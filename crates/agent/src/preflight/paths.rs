@@ -16,7 +16,9 @@ use std::time::Duration;
 use super::to_proto;
 use crate::error::AgentError;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
+use crate::state::views::Views;
 use crate::time;
 
 /// etcd's client and peer ports.
@@ -35,8 +37,8 @@ pub(super) struct Paths {
 
 /// Probes every path that can be probed from this host.
 pub(super) async fn probe_all(agent: &Agent, spec: Option<&ValidSpec>, peers: &[IpAddr]) -> Paths {
-    let (found, round_trip_us) = if let Some(node) = agent.node() {
-        (of_cluster(&node).await, None)
+    let (found, round_trip_us) = if let Some(member) = agent.member() {
+        (of_cluster(&member).await, None)
     } else {
         let paths = to_peers(agent, spec, peers).await;
         (check_facts(&paths, false), round_trip_us(&paths))
@@ -54,19 +56,19 @@ fn round_trip_us(paths: &[PathFacts]) -> Option<u32> {
 }
 
 /// Probes the paths from this member to all the others.
-pub(crate) async fn probe_from_here(node: &Node) -> Vec<PathFacts> {
-    let state = node.state();
-    let own_id = node.member.host_id;
+pub(crate) async fn probe_from_here(member: &Member) -> Vec<PathFacts> {
+    let state = member.cluster.state();
+    let own_id = member.cluster.record.host_id;
     let target = others(&state, own_id).into_iter().map(|host| {
         let target = PathTarget {
-            from: node.member.host_name.clone(),
+            from: member.cluster.record.host_name.clone(),
             to: host.name.clone(),
             address: host.address,
             ports: ports(&state, host),
             // A member's khavip holds the UDP port and ignores unknown senders.
             datagrams: None,
         };
-        let lease_silent_ms = lease_silent_ms(node, host.id);
+        let lease_silent_ms = lease_silent_ms(&member.views, host.id);
         async move {
             PathFacts {
                 lease_silent_ms,
@@ -77,12 +79,17 @@ pub(crate) async fn probe_from_here(node: &Node) -> Vec<PathFacts> {
     join_all(target).await
 }
 
-async fn of_cluster(node: &Node) -> Vec<khactl_plan::preflight::Finding> {
-    let state = node.state();
-    let request = others(&state, node.member.host_id)
+async fn of_cluster(member: &Member) -> Vec<khactl_plan::preflight::Finding> {
+    let state = member.cluster.state();
+    let request = others(&state, member.cluster.record.host_id)
         .into_iter()
-        .map(|host| async move { (host.name.as_str(), probe_from_peer(node, host).await) });
-    let (mut paths, response) = tokio::join!(probe_from_here(node), join_all(request));
+        .map(|host| async move {
+            (
+                host.name.as_str(),
+                probe_from_peer(&member.cluster, host).await,
+            )
+        });
+    let (mut paths, response) = tokio::join!(probe_from_here(member), join_all(request));
     let mut unchecked = Vec::new();
     for (name, response) in response {
         match response {
@@ -96,9 +103,9 @@ async fn of_cluster(node: &Node) -> Vec<khactl_plan::preflight::Finding> {
 }
 
 /// Has another member probe its own paths.
-async fn probe_from_peer(node: &Node, host: &Host) -> Result<Vec<PathFacts>, String> {
+async fn probe_from_peer(cluster: &Cluster, host: &Host) -> Result<Vec<PathFacts>, String> {
     let request = time::within(RESPONSE_TIMEOUT, TryPathsRequest {});
-    let answer = node.peer(host.agent_address()).try_paths(request).await;
+    let answer = cluster.peer(host.agent_address()).try_paths(request).await;
     let json = answer
         .map_err(|status| {
             AgentError::from_status("check network paths from another host", &status).cause
@@ -161,8 +168,8 @@ fn api_port(state: &ClusterState) -> u16 {
 
 /// How long the local khavip has received nothing from that host's khavip. `None` if the local khavip has no status, or if that host
 /// does not take part in the lease.
-pub(crate) fn lease_silent_ms(node: &Node, host_id: u64) -> Option<u32> {
-    let view = node.vip_view.borrow();
+pub(crate) fn lease_silent_ms(views: &Views, host_id: u64) -> Option<u32> {
+    let view = views.vip.borrow();
     let peers = &view.fact.as_ref()?.measured.peers;
     let peer = peers.iter().find(|peer| peer.host_id == host_id)?;
     Some(peer.silent_ms)

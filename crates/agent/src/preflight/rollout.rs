@@ -15,9 +15,10 @@ use crate::error::{AgentError, host_error};
 use crate::pki::issue;
 use crate::preflight::argument_files::Survey;
 use crate::preflight::spec_files;
+use crate::state::cluster::Cluster;
 use crate::state::current_spec::running_specs;
 use crate::state::etcd_client;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::status::cluster_status;
 use crate::time;
 
@@ -27,7 +28,7 @@ use crate::time;
 /// A file is unusable, a host cannot be checked for a change to encryption, or data would become unreadable.
 pub(crate) async fn check(
     context: &str,
-    node: &Node,
+    member: &Member,
     state: &ClusterState,
     next: &ValidSpec,
 ) -> Result<Vec<String>, AgentError> {
@@ -42,14 +43,14 @@ pub(crate) async fn check(
     if restarted.contains(&ComponentName::KubeApiserver) {
         inspected.extend(running.iter().filter_map(encryption_file));
     }
-    let survey = Survey::of(node, state, &inspected).await;
+    let survey = Survey::of(&member.cluster, state, &inspected).await;
     survey.refuse_faults(context, &wanted)?;
     let mut warnings = Vec::from_iter(survey.warning());
     if let Some(flag) = running
         .iter()
         .find_map(|spec| storage_flag_changed(spec, next))
     {
-        let older = hosts_below(&cluster_status::of_cluster(node).await, 1);
+        let older = hosts_below(&cluster_status::of_cluster(member).await, 1);
         if state.feature_level == 0 && !older.is_empty() {
             warnings.push(format!(
                 "--{flag} may alter stored data, and khad 0.1.0 would still roll it back on a failure while it leads: {}",
@@ -68,16 +69,16 @@ pub(crate) async fn check(
     }
     let mut before = Vec::new();
     for spec in &running {
-        before.extend(configs(context, node, spec, &survey)?);
+        before.extend(configs(context, &member.cluster, spec, &survey)?);
     }
     // All hosts have the same config. There is none if no host that runs an API server responded.
-    let Some(after) = configs(context, node, next, &survey)?.pop() else {
+    let Some(after) = configs(context, &member.cluster, next, &survey)?.pop() else {
         return Ok(warnings);
     };
-    let stored = count_stored(node, state).await;
-    let read_keys = issue::secret(state, &node.sealing(), READ_KEYS).ok();
+    let stored = count_stored(&member.cluster, state).await;
+    let read_keys = issue::secret(state, &member.cluster.sealing(), READ_KEYS).ok();
     let own = encryption_file(next)
-        .and_then(|file| spec_files::read(Some(node), next, file.component, &file.path));
+        .and_then(|file| spec_files::read(Some(&member.cluster), next, file.component, &file.path));
     if let Some((own, restored)) = own.zip(read_keys.as_ref()) {
         let advice =
             "give the key a name that the restored backup does not use; nothing was changed";
@@ -123,15 +124,15 @@ pub(crate) async fn check(
 /// # Errors
 /// The command changes encryption and comes from an agent at feature level 0, which has not validated it.
 pub(crate) fn check_forwarded(
-    node: &Node,
+    cluster: &Cluster,
     caller: &str,
     command: &Command,
 ) -> Result<(), AgentError> {
     let (Command::ChangeArguments { yaml, .. } | Command::SetSpec { yaml, .. }) = command else {
         return Ok(());
     };
-    let state = node.state();
-    let reports = node.reports().aged(time::boot_ms());
+    let state = cluster.state();
+    let reports = cluster.reports().aged(time::boot_ms());
     let report = state
         .hosts
         .get(caller)
@@ -156,7 +157,7 @@ fn encryption_file(spec: &ValidSpec) -> Option<FileUse> {
 /// The encryption configurations that the hosts have for a spec.
 fn configs(
     context: &str,
-    node: &Node,
+    cluster: &Cluster,
     spec: &ValidSpec,
     survey: &Survey,
 ) -> Result<Vec<EncryptionConfig>, AgentError> {
@@ -164,7 +165,7 @@ fn configs(
         return Ok(vec![EncryptionConfig::default()]);
     };
     if let Some(entry) = khactl_plan::spec::spec_files::at(spec, file.component, &file.path) {
-        let content = spec_files::content(Some(node), entry);
+        let content = spec_files::content(Some(cluster), entry);
         let config = content.and_then(|content| EncryptionConfig::parse(&content));
         let unknown = || unreadable(context, &[format!("the keys in {} are unknown", file.path)]);
         return Ok(vec![config.ok_or_else(unknown)?]);
@@ -189,14 +190,14 @@ fn configs(
 }
 
 /// Reads every object in etcd. The error is a user-facing message.
-async fn count_stored(node: &Node, state: &ClusterState) -> Result<Stored, String> {
+async fn count_stored(cluster: &Cluster, state: &ClusterState) -> Result<Stored, String> {
     let context = "read the stored objects";
     let prefix = state
         .readable_spec()
         .and_then(|spec| encryption::storage_prefix(&spec));
     let prefix = prefix.ok_or("the API servers keep data in an etcd that khactl does not run")?;
-    let endpoints = etcd_client::voters(state, node.member.host_id);
-    let client = etcd_client::connect(&node.config, &endpoints, context).map_err(|r| r.cause)?;
+    let endpoints = etcd_client::voters(state, cluster.record.host_id);
+    let client = etcd_client::connect(&cluster.config, &endpoints, context).map_err(|r| r.cause)?;
     let mut stored = Stored::default();
     client
         .scan(prefix.as_bytes(), |key, value| stored.add(key, value))

@@ -16,17 +16,17 @@ use zeroize::Zeroizing;
 use crate::config::Config;
 use crate::error::AgentError;
 use crate::pki::issue;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 
 /// The content of a spec's files, by digest.
 type Contents = BTreeMap<String, Zeroizing<Vec<u8>>>;
 
 /// The content of a file: from the spec, or else from the cluster's secrets.
-pub(crate) fn content(node: Option<&Node>, file: &FileSpec) -> Option<Zeroizing<Vec<u8>>> {
-    match (&file.content, node) {
+pub(crate) fn content(cluster: Option<&Cluster>, file: &FileSpec) -> Option<Zeroizing<Vec<u8>>> {
+    match (&file.content, cluster) {
         (Some(text), _) => Some(Zeroizing::new(text.clone().into_bytes())),
-        (None, Some(node)) => {
-            issue::secret(&node.state(), &node.sealing(), &file.secret_name()).ok()
+        (None, Some(cluster)) => {
+            issue::secret(&cluster.state(), &cluster.sealing(), &file.secret_name()).ok()
         }
         (None, None) => None,
     }
@@ -47,30 +47,30 @@ pub(crate) fn content_in(backup: &Backup, file: &FileSpec) -> Option<Zeroizing<V
 
 /// What a component will find at a path: an entry of `spec.files`, or else this host's file.
 pub(crate) fn read(
-    node: Option<&Node>,
+    cluster: Option<&Cluster>,
     spec: &ValidSpec,
     component: ComponentName,
     path: &str,
 ) -> Option<Zeroizing<Vec<u8>>> {
     if let Some(file) = spec_files::at(spec, component, path) {
-        return content(node, file);
+        return content(cluster, file);
     }
     // Reading anything else, such as a pipe, could block.
     let path = Some(Path::new("/").join(path)).filter(|path| path.is_file())?;
     std::fs::read(path).ok().map(Zeroizing::new)
 }
 
-/// Refuses files that are unknown or malformed, and arguments that name a file which the spec lacks. `node` is `None` at `init`.
+/// Refuses files that are unknown or malformed, and arguments that name a file which the spec lacks. `cluster` is `None` at `init`.
 ///
 /// # Errors
 /// Every such file and argument.
 pub(crate) fn refuse_faults(
     context: &str,
     config: &Config,
-    node: Option<&Node>,
+    cluster: Option<&Cluster>,
     spec: &ValidSpec,
 ) -> Result<(), AgentError> {
-    check_files(context, config, spec, |file| content(node, file))
+    check_files(context, config, spec, |file| content(cluster, file))
 }
 
 /// The checks of [`refuse_faults`] and [`refuse_overrides`] for a spec that replaces the one in a backup.
@@ -130,19 +130,19 @@ pub(crate) fn refuse(context: &str, lines: &[String]) -> Result<(), AgentError> 
     ))
 }
 
-/// Refuses changed arguments that would break khactl. `running` is the member and its active spec, and `None` at `init`.
+/// Refuses changed arguments that would break khactl. `running` is the cluster and its active spec, and `None` at `init`.
 ///
 /// # Errors
 /// Every such argument, by name.
 pub(crate) fn refuse_overrides(
     context: &str,
     config: &Config,
-    running: Option<(&Node, &ValidSpec)>,
+    running: Option<(&Cluster, &ValidSpec)>,
     next: &ValidSpec,
 ) -> Result<(), AgentError> {
-    let (node, present) = running.unzip();
-    let state = node.map(Node::state);
-    let found = |component, path: &str| read(node, next, component, path);
+    let (cluster, present) = running.unzip();
+    let state = cluster.map(Cluster::state);
+    let found = |component, path: &str| read(cluster, next, component, path);
     check_overrides(context, config, state.as_deref().zip(present), next, found)
 }
 
@@ -202,7 +202,7 @@ fn public_pem(state: &ClusterState, anchor: Anchor) -> Option<String> {
 /// # Errors
 /// Sealing failed.
 pub(crate) fn change(
-    node: &Node,
+    cluster: &Cluster,
     state: &ClusterState,
     based_on: u64,
     next: &ValidSpec,
@@ -216,8 +216,8 @@ pub(crate) fn change(
             .filter(|_| !state.secrets.contains_key(&name))
         {
             added.push(issue::seal(
-                &node.sealing(),
-                &node.member.cluster_id,
+                &cluster.sealing(),
+                &cluster.record.cluster_id,
                 &name,
                 text.as_bytes(),
             )?);

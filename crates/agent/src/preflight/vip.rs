@@ -11,7 +11,7 @@ use crate::state::agent::Agent;
 
 /// Skipped on a joining host, whose cluster holds the VIP. If this host has the address itself, the spec check reports that.
 pub(super) async fn findings(agent: &Agent, spec: Option<&ValidSpec>, joins: bool) -> Vec<Finding> {
-    let Some(spec) = spec.filter(|_| !joins && agent.node().is_none()) else {
+    let Some(spec) = spec.filter(|_| !joins && agent.member().is_none()) else {
         return Vec::new();
     };
     let interfaces = network::interfaces().unwrap_or_default();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{address_conflict, interface_facts};
 use crate::error::AgentError;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time;
 
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Every such host and address.
 pub(crate) async fn check(
     context: &str,
-    node: &Node,
+    cluster: &Cluster,
     state: &ClusterState,
     present: &ValidSpec,
     next: &ValidSpec,
@@ -36,7 +36,7 @@ pub(crate) async fn check(
         .values()
         .filter(|host| host.role == Role::ControlPlane);
     let answers = join_all(holders.map(async |host| {
-        let faults = faults_on(node, host, next).await.into_iter();
+        let faults = faults_on(cluster, host, next).await.into_iter();
         faults
             .map(|fault| format!("{}: {fault}", host.name))
             .collect::<Vec<_>>()
@@ -65,13 +65,13 @@ pub(crate) async fn check(
     ))
 }
 
-async fn faults_on(node: &Node, host: &Host, next: &ValidSpec) -> Vec<String> {
-    if host.id == node.member.host_id {
-        return faults_here(node, next);
+async fn faults_on(cluster: &Cluster, host: &Host, next: &ValidSpec) -> Vec<String> {
+    if host.id == cluster.record.host_id {
+        return faults_here(cluster, next);
     }
     let spec_yaml = next.to_yaml();
     let request = time::within(HOST_TIMEOUT, v1::CheckVipsRequest { spec_yaml });
-    match node.peer(host.agent_address()).check_vips(request).await {
+    match cluster.peer(host.agent_address()).check_vips(request).await {
         Ok(answer) => answer.into_inner().faults,
         Err(status) if status.code() == tonic::Code::Unimplemented => {
             vec!["its khad is older than 0.2.0".to_owned()]
@@ -81,13 +81,13 @@ async fn faults_on(node: &Node, host: &Host, next: &ValidSpec) -> Vec<String> {
 }
 
 /// Why this host could not hold the VIPs of `next`.
-pub(crate) fn faults_here(node: &Node, next: &ValidSpec) -> Vec<String> {
-    let Some(active) = node.state().readable_spec() else {
+pub(crate) fn faults_here(cluster: &Cluster, next: &ValidSpec) -> Vec<String> {
+    let Some(active) = cluster.state().readable_spec() else {
         return vec!["it has not received the cluster state yet".to_owned()];
     };
     let facts = HostFactsForSpec {
         interfaces: interface_facts(),
-        own_address: Some(node.member.address),
+        own_address: Some(cluster.record.address),
         listeners: Vec::new(),
     };
     vip_faults(&active, next, facts)

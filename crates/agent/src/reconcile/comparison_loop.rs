@@ -4,7 +4,7 @@ use khactl_plan::cluster::agreement::{self, Comparison};
 use std::time::Duration;
 
 use crate::state::etcd_hashes;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -14,15 +14,15 @@ const REPEAT: (u64, u64) = (10_000, 20);
 const RETRY: (u64, u64) = (500, 2);
 
 /// Never returns.
-pub(super) async fn run(node: &Node) {
+pub(super) async fn run(member: &Member) {
     let (mut compared, mut due_ms) = (None, 0);
     loop {
         time::pause(CHECK_INTERVAL).await;
-        let (state, now_ms) = (node.state(), time::boot_ms());
-        let reports = node.reports().aged(now_ms);
+        let (state, now_ms) = (member.cluster.state(), time::boot_ms());
+        let reports = member.cluster.reports().aged(now_ms);
         let suspicious = |found: &Comparison| !found.suspects().is_empty();
         let mut needed = state.runs_etcd() && agreement::is_needed(&state, &reports);
-        node.etcd_view.send_if_modified(|view| {
+        member.views.etcd.send_if_modified(|view| {
             needed |= view.comparison.as_ref().is_some_and(suspicious);
             view.comparison.take_if(|_| !needed).is_some()
         });
@@ -43,7 +43,7 @@ pub(super) async fn run(node: &Node) {
         if inputs == compared && now_ms < due_ms {
             continue;
         }
-        let found = etcd_hashes::compare(node).await;
+        let found = etcd_hashes::compare(member).await;
         let complete = running.iter().all(|id| found.hashes.contains_key(id));
         let (min_ms, factor) = if complete { REPEAT } else { RETRY };
         due_ms = found.at_ms + min_ms.max(factor * (found.at_ms - now_ms));

@@ -14,9 +14,10 @@ use tokio::time::timeout;
 
 use crate::pki::api_client::api_at;
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::etcd_client;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -28,11 +29,11 @@ const GIVE_UP_MS: u64 = 30_000;
 const RECHECK_MS: u64 = 1_000;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
+    let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
     agent.tasks.spawn("kubernetes endpoints", async move {
         tokio::select! {
-            () = run(&node) => {}
+            () = run(&member) => {}
             () = stopping => {}
         }
     });
@@ -52,21 +53,21 @@ struct Outage {
 }
 
 struct Context<'a> {
-    node: &'a Node,
+    cluster: &'a Cluster,
     lease_prefix: String,
     port: u16,
     conditions: &'a BTreeMap<IpAddr, Condition>,
 }
 
-async fn run(node: &Node) {
+async fn run(member: &Member) {
     let (mut vip, mut silent, mut applied) = (
-        node.vip_view.subscribe(),
-        node.silent_hosts.subscribe(),
-        node.raft.applied(),
+        member.views.vip.subscribe(),
+        member.views.silent_hosts.subscribe(),
+        member.cluster.raft.applied(),
     );
     let (mut spec, mut outages) = (CurrentSpec::default(), BTreeMap::<IpAddr, Outage>::new());
     loop {
-        let state = node.state();
+        let state = member.cluster.state();
         let conditions = conditions(
             &state,
             vip.borrow_and_update().fact.as_ref(),
@@ -80,7 +81,7 @@ async fn run(node: &Node) {
         });
         let mut pending = false;
         let acts = state.runs_etcd()
-            && conditions.contains_key(&node.member.address)
+            && conditions.contains_key(&member.cluster.record.address)
             && conditions.values().any(|now| *now == Condition::Serving);
         if let Some(spec) = spec.of(&state).filter(|_| acts)
             && let Some(lease_prefix) = lease_prefix(&spec)
@@ -97,7 +98,7 @@ async fn run(node: &Node) {
             }
             let port = spec.control_plane.api_server.port;
             let context = Context {
-                node,
+                cluster: &member.cluster,
                 lease_prefix,
                 port,
                 conditions: &conditions,
@@ -153,9 +154,9 @@ impl Context<'_> {
     }
 
     async fn withdraw(&self, address: IpAddr, outage: &mut Outage) -> Result<(), String> {
-        let own = self.node.host().map(|host| host.etcd_client_url());
+        let own = self.cluster.host().map(|host| host.etcd_client_url());
         let etcd = etcd_client::connect(
-            &self.node.config,
+            &self.cluster.config,
             own.as_slice(),
             "read the API servers' leases",
         )
@@ -192,9 +193,9 @@ impl Context<'_> {
             .filter(|(_, now)| **now == Condition::Serving);
         let server = serving
             .map(|(address, _)| *address)
-            .max_by_key(|address| *address == self.node.member.address);
-        let server = SocketAddr::new(server.unwrap_or(self.node.member.address), self.port);
-        let api = api_at(self.node, server)
+            .max_by_key(|address| *address == self.cluster.record.address);
+        let server = SocketAddr::new(server.unwrap_or(self.cluster.record.address), self.port);
+        let api = api_at(self.cluster, server)
             .await
             .map_err(|error| error.cause)?;
         match khactl_kube::endpoints::withdraw(&api, address, allowed).await {

@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::etcd_client;
 use crate::state::etcd_hashes::HASH_TIMEOUT;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,14 +33,14 @@ const HASH_AFTER_MS: u64 = 2_000;
 const FSYNC_INTERVAL_MS: u64 = 30_000;
 const FSYNC_SAMPLES: usize = 20;
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let stopping = agent.tasks.stopping();
-    let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
+    let (tasks, agent, member) = (&agent.tasks, Arc::clone(agent), Arc::clone(member));
     tasks.spawn("etcd loop", async move {
         tokio::select! {
-            () = Poller::default().run(&agent, &node) => {}
-            () = defragment_loop(&agent, &node) => {}
-            () = super::comparison_loop::run(&node) => {}
+            () = Poller::default().run(&agent, &member) => {}
+            () = defragment_loop(&agent, &member) => {}
+            () = super::comparison_loop::run(&member) => {}
             () = stopping => {}
         }
     });
@@ -50,9 +51,9 @@ fn pid_of(agent: &Agent, name: ComponentName) -> Option<u32> {
     processes.get(&name).filter(|p| p.running).map(|p| p.pid)
 }
 
-fn own_member(node: &Node, timeout: Duration) -> Result<EtcdClient, AgentError> {
-    let endpoint = node.host().map(|host| host.etcd_client_url());
-    etcd_client::connect_within(&node.config, endpoint.as_slice(), "query etcd", timeout)
+fn own_member(cluster: &Cluster, timeout: Duration) -> Result<EtcdClient, AgentError> {
+    let endpoint = cluster.host().map(|host| host.etcd_client_url());
+    etcd_client::connect_within(&cluster.config, endpoint.as_slice(), "query etcd", timeout)
 }
 
 /// The polling state for one etcd process.
@@ -71,7 +72,7 @@ struct Poller {
 }
 
 impl Poller {
-    async fn run(mut self, agent: &Agent, node: &Node) {
+    async fn run(mut self, agent: &Agent, member: &Member) {
         loop {
             let pid = pid_of(agent, ComponentName::Etcd);
             if pid != self.pid {
@@ -81,12 +82,12 @@ impl Poller {
                 };
             }
             let health = match pid {
-                Some(_) => self.health(node).await,
+                Some(_) => self.health(member).await,
                 None => None,
             };
             let stalled = self.stalled_since_ms;
             let stalled = stalled.is_some_and(|since| time::boot_ms() - since >= STALLED_MS);
-            node.etcd_view.send_modify(|view| {
+            member.views.etcd.send_modify(|view| {
                 view.health = health;
                 view.stalled = pid.filter(|_| stalled);
             });
@@ -110,16 +111,16 @@ impl Poller {
         self.syncs.back()?.p99_us_since(self.syncs.front()?)
     }
 
-    async fn health(&mut self, node: &Node) -> Option<EtcdHealth> {
+    async fn health(&mut self, member: &Member) -> Option<EtcdHealth> {
         // After an error a new client reads the certificate again.
         let client = self.client.take();
-        let client = client.or_else(|| own_member(node, STATUS_TIMEOUT).ok())?;
+        let client = client.or_else(|| own_member(&member.cluster, STATUS_TIMEOUT).ok())?;
         let now_ms = time::boot_ms();
         if now_ms >= self.read_at_ms + READ_INTERVAL_MS {
             self.read_at_ms = now_ms;
             // A member that waits for a quorum after its start accepts connections without serving them.
             let served =
-                node.etcd_view.borrow().health.is_some() || self.stalled_since_ms.is_some();
+                member.views.etcd.borrow().health.is_some() || self.stalled_since_ms.is_some();
             let timed_out = matches!(
                 client.read_locally().await,
                 Err(HostError::Etcd {
@@ -132,8 +133,10 @@ impl Poller {
         }
         let status = client.status().await.ok()?;
         self.client = Some(client);
-        let (_, spec) = self.spec.on_host(&node.state(), node.member.host_id)?;
-        let space = khactl_host::network::disk_space(&node.config.data("etcd"));
+        let (_, spec) = self
+            .spec
+            .on_host(&member.cluster.state(), member.cluster.record.host_id)?;
+        let space = khactl_host::network::disk_space(&member.cluster.config.data("etcd"));
         let alarms = status.errors.iter().filter_map(|e| EtcdAlarm::parse(e));
         let mut health = EtcdHealth {
             version: status.version,
@@ -156,7 +159,11 @@ impl Poller {
         match self.corrupt_since_ms {
             None => self.hash = None,
             Some(since_ms) if self.hash.is_none() && now_ms >= since_ms + HASH_AFTER_MS => {
-                self.hash = own_member(node, HASH_TIMEOUT).ok()?.hash(0).await.ok();
+                self.hash = own_member(&member.cluster, HASH_TIMEOUT)
+                    .ok()?
+                    .hash(0)
+                    .await
+                    .ok();
             }
             Some(_) => {}
         }
@@ -166,25 +173,27 @@ impl Poller {
 }
 
 /// Defragments the local member when it is this host's turn. If khad crashes meanwhile, this is repeated, which is harmless.
-async fn defragment_loop(agent: &Agent, node: &Node) {
-    let (mut applied, mut processes) = (node.raft.applied(), agent.processes.changes());
+async fn defragment_loop(agent: &Agent, member: &Member) {
+    let (mut applied, mut processes) = (member.cluster.raft.applied(), agent.processes.changes());
     let mut done = None;
     loop {
-        let state = node.state();
-        let turn = state.defragments(node.member.host_id);
+        let state = member.cluster.state();
+        let turn = state.defragments(member.cluster.record.host_id);
         let turn = turn.filter(|(id, defrag)| {
             let serves = pid_of(agent, ComponentName::KubeApiserver).is_some();
             done != Some(*id) && !(serves && state.stops_api_server(defrag))
         });
         if let Some((operation, defrag)) = turn {
-            let outcome = defragment(node, defrag.params.contains_key(COMPACT)).await;
+            let outcome = defragment(&member.cluster, defrag.params.contains_key(COMPACT)).await;
             let error = outcome.err().map(|failure| failure.cause);
             tracing::info!(operation, ?error, "etcd's defragmentation has finished");
             done = Some(operation);
             let result = Some(Defragmented { operation, error });
-            node.etcd_view
+            member
+                .views
+                .etcd
                 .send_modify(|view| view.defragmented = result);
-            node.changed.notify_one();
+            member.wakeups.host.notify_one();
         }
         let changed = tokio::select! {
             changed = applied.changed() => changed,
@@ -196,8 +205,8 @@ async fn defragment_loop(agent: &Agent, node: &Node) {
     }
 }
 
-async fn defragment(node: &Node, compact: bool) -> Result<(), AgentError> {
-    let client = own_member(node, DEFRAGMENT_TIMEOUT)?;
+async fn defragment(cluster: &Cluster, compact: bool) -> Result<(), AgentError> {
+    let client = own_member(cluster, DEFRAGMENT_TIMEOUT)?;
     let work = async {
         // The API servers cannot compact under NOSPACE, because they record each compaction with a write.
         if compact {

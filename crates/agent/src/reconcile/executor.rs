@@ -16,18 +16,18 @@ use crate::config::sibling_binary;
 use crate::error::{AgentError, host_error, problem};
 use crate::pki::{issue, renewal};
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time;
 
 #[derive(Debug)]
 pub(crate) struct EffectExecutor {
     agent: Arc<Agent>,
-    node: Arc<Node>,
+    cluster: Arc<Cluster>,
 }
 
 impl EffectExecutor {
-    pub(crate) fn new(agent: Arc<Agent>, node: Arc<Node>) -> Self {
-        Self { agent, node }
+    pub(crate) fn new(agent: Arc<Agent>, cluster: Arc<Cluster>) -> Self {
+        Self { agent, cluster }
     }
 
     /// # Errors
@@ -82,14 +82,14 @@ impl EffectExecutor {
                 .await
                 .map_err(|error| host_error("kill a hung component", &error)),
             Effect::SwitchEtcdData { generation } => {
-                etcd_data::replace(&self.node, generation).await
+                etcd_data::replace(&self.cluster, generation).await
             }
             Effect::RecoverEtcdData { operation } => {
-                etcd_data::recover(&self.agent, &self.node, operation).await
+                etcd_data::recover(&self.agent, &self.cluster, operation).await
             }
             Effect::Propose(command) => {
-                let actor = format!("host:{}", self.node.member.host_name);
-                self.node.propose(&actor, command).await.map(drop)
+                let actor = format!("host:{}", self.cluster.record.host_name);
+                self.cluster.propose(&actor, command).await.map(drop)
             }
             // The VIP loop and the leader loop execute these.
             Effect::PushVipConfig(_)
@@ -103,7 +103,7 @@ impl EffectExecutor {
             | Effect::EtcdDisarm { .. }
             | Effect::EtcdRemove { .. } => Ok(()),
         };
-        outcome.map_err(|error| problem(&self.node.member.host_name, &error))
+        outcome.map_err(|error| problem(&self.cluster.record.host_name, &error))
     }
 
     async fn owner(&self, user: Option<&str>) -> Result<Owner, AgentError> {
@@ -130,23 +130,27 @@ impl EffectExecutor {
         let bytes = match content {
             Content::Text(text) => text.clone().into_bytes(),
             Content::CaKey(name) => {
-                issue::unseal_ca_key(&self.node.state(), &self.node.sealing(), name)?
+                issue::unseal_ca_key(&self.cluster.state(), &self.cluster.sealing(), name)?
                     .as_bytes()
                     .to_vec()
             }
             Content::Secret(name) => {
-                issue::secret(&self.node.state(), &self.node.sealing(), name)?.to_vec()
+                issue::secret(&self.cluster.state(), &self.cluster.sealing(), name)?.to_vec()
             }
             Content::SpecFile(name) => {
-                issue::secret(&self.node.state(), &self.node.sealing(), name)?.to_vec()
+                issue::secret(&self.cluster.state(), &self.cluster.sealing(), name)?.to_vec()
             }
             Content::WithReadKeys(path) => {
                 let operator = contents::read_encryption(
                     "add the encryption keys of a backup",
                     path.as_deref(),
                 )?;
-                contents::effective_encryption(&self.node.state(), &self.node.sealing(), &operator)?
-                    .to_vec()
+                contents::effective_encryption(
+                    &self.cluster.state(),
+                    &self.cluster.sealing(),
+                    &operator,
+                )?
+                .to_vec()
             }
         };
         files::write(path, bytes, self.attributes(mode, owner).await?)
@@ -165,15 +169,15 @@ impl EffectExecutor {
         let context = format!("request the certificate `{leaf}`");
         let key = CertKey::generate(leaf).map_err(|e| issue::pki_error(&context, &e))?;
         let csr_pem = key
-            .request(&self.node.member.host_name)
+            .request(&self.cluster.record.host_name)
             .map_err(|e| issue::pki_error(&context, &e))?;
-        let certificate = issue::request_certificate(&self.node, leaf, csr_pem).await?;
+        let certificate = issue::request_certificate(&self.cluster, leaf, csr_pem).await?;
         let facts =
             CertFacts::from_pem(&certificate).map_err(|e| issue::pki_error(&context, &e))?;
         renewal::require_fresh(
             &context,
             &facts,
-            self.node.member.host_id,
+            self.cluster.record.host_id,
             time::wall_ms() / 1000,
         )?;
         // Write both new files completely before replacing either, so that the old pair survives a full disk.

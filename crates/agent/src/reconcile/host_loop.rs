@@ -27,7 +27,7 @@ use crate::reconcile::prober::Prober;
 use crate::reconcile::{takeover, vip_loop};
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::state::views::HostView;
 use crate::time;
 
@@ -43,18 +43,22 @@ const AFTER_FAILURE: Duration = Duration::from_millis(500);
 const LOG_ROTATION_INTERVAL_MS: u64 = 10_000;
 
 /// Starts this loop and the VIP loop.
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     // Spreads restarts over the hosts; stays the same while this agent runs.
-    let jitter = node
-        .member
+    let jitter = member
+        .cluster
+        .record
         .host_id
         .wrapping_mul(0x9e37_79b9_7f4a_7c15)
         .wrapping_add(time::boot_ms());
-    vip_loop::spawn(agent, node, paths(agent), jitter);
+    vip_loop::spawn(agent, member, paths(agent), jitter);
     let host = HostLoop {
         agent: Arc::clone(agent),
-        node: Arc::clone(node),
-        executor: Arc::new(EffectExecutor::new(Arc::clone(agent), Arc::clone(node))),
+        member: Arc::clone(member),
+        executor: Arc::new(EffectExecutor::new(
+            Arc::clone(agent),
+            Arc::clone(&member.cluster),
+        )),
         observer: Observer::default(),
         prober: Prober::spawn(&agent.tasks),
         paths: paths(agent),
@@ -83,7 +87,7 @@ fn paths(agent: &Agent) -> Paths {
 
 struct HostLoop {
     agent: Arc<Agent>,
-    node: Arc<Node>,
+    member: Arc<Member>,
     executor: Arc<EffectExecutor>,
     observer: Observer,
     prober: Prober,
@@ -102,7 +106,7 @@ impl HostLoop {
             let pause = self.reconcile().await;
             let _ = tokio::time::timeout(pause, async {
                 tokio::select! {
-                    () = self.node.changed.notified() => {}
+                    () = self.member.wakeups.host.notified() => {}
                     _ = processes.changed() => {}
                     () = self.prober.changed() => {}
                 }
@@ -174,24 +178,26 @@ impl HostLoop {
 
     /// Whether the host was removed or is shutting down.
     fn is_stopping(&self) -> bool {
-        self.node.membership.removed().is_some() || self.agent.processes.is_closed()
+        self.member.membership.removed().is_some() || self.agent.processes.is_closed()
     }
 
     /// Returns `None` until the cluster state has this host's record and a spec.
     async fn observe(&mut self) -> Option<HostView> {
         // Read this before the state, so that the state has the new address if the move has finished.
-        let moving = self.node.moving.borrow().clone();
-        let state = self.node.state();
-        let host = state.host_by_id(self.node.member.host_id).cloned()?;
+        let moving = self.member.views.moving.borrow().clone();
+        let state = self.member.cluster.state();
+        let host = state
+            .host_by_id(self.member.cluster.record.host_id)
+            .cloned()?;
         let (arguments, spec) = self.spec.on_host(&state, host.id)?;
-        let sealing = self.node.sealing_keys.of(&state);
+        let sealing = self.member.cluster.sealing_keys.of(&state);
         let inputs = ObserverInputs {
             spec: &spec,
             state: &state,
             host: &host,
             paths: &self.paths,
-            vip: self.node.vip_view.borrow().clone(),
-            etcd: self.node.etcd_view.borrow().clone(),
+            vip: self.member.views.vip.borrow().clone(),
+            etcd: self.member.views.etcd.borrow().clone(),
             sealing: &sealing,
         };
         let facts = self
@@ -215,7 +221,7 @@ impl HostLoop {
         });
         let acknowledged = [
             inputs.vip.keys_revision,
-            self.node.leaf.borrow().keys_revision,
+            self.member.views.certificate.borrow().keys_revision,
         ];
         let follows_keys =
             acknowledged == [state.keys.revision; 2] && !plan.effects.iter().any(writes_keys);
@@ -225,19 +231,19 @@ impl HostLoop {
             plan.effects.clear();
             failures.push(problem);
         }
-        failures.extend(self.node.bundle_problem.borrow().clone());
+        failures.extend(self.member.views.bundle_problem.borrow().clone());
         let mut report = report(host.id, arguments, &facts, &plan, &failures);
         report.unready |= self.agent.shutting_down.load(Ordering::Relaxed);
         report.problems.extend(self.spec.problem(&host.name));
-        report.problems.extend(self.node.backup.problems());
-        let comparison = self.node.etcd_view.borrow().comparison.clone();
+        report.problems.extend(self.member.backup.problems());
+        let comparison = self.member.views.etcd.borrow().comparison.clone();
         report.etcd_differs = comparison.is_some_and(|found| found.differs());
-        report.shipped_until_ms = self.node.backup.shipped_until_ms();
+        report.shipped_until_ms = self.member.backup.shipped_until_ms();
         report.advisories = khactl_plan::maintenance::backup::host_advisories(&host.name, &facts);
-        report.advisories.extend(self.node.backup.advisories());
+        report.advisories.extend(self.member.backup.advisories());
         report
             .problems
-            .extend(self.node.workloads.host_problems.borrow().clone());
+            .extend(self.member.workloads.host_problems.borrow().clone());
         let kept = khactl_raft::kept_store(&self.agent.config.data("raft"));
         report
             .advisories
@@ -252,25 +258,27 @@ impl HostLoop {
             .extend(self.agent.metrics_faults.borrow().values().cloned());
         report
             .advisories
-            .extend(self.node.monitoring.undelivered.borrow().clone());
+            .extend(self.member.monitoring.undelivered.borrow().clone());
         report.keys_revision = if follows_keys { state.keys.revision } else { 0 };
         report
             .next_bundle
-            .clone_from(&self.node.next_bundle.borrow());
+            .clone_from(&self.member.views.next_bundle.borrow());
         report.etcd.clone_from(&inputs.etcd.health);
         let space = khactl_host::network::disk_space(&self.agent.config.data("etcd"));
         report.etcd_free_bytes = space.ok().map(|space| space.free);
         report.etcd_data_bytes = Some(etcd_data::size(&self.agent.config));
         report.defragmented.clone_from(&facts.defragmented);
         report.restarts.clone_from(&host.restarts);
-        report.steps.clone_from(&self.node.own_steps.borrow());
-        report.full = self.node.raft.is_full();
+        report
+            .steps
+            .clone_from(&self.member.views.own_steps.borrow());
+        report.full = self.member.cluster.raft.is_full();
         report
             .problems
             .extend(report.full.then(|| full_disk(&host.name)));
         self.add_agent_certificate(&mut report);
         if let Some(vip) = &mut report.vip {
-            self.node.identities.complete(&mut vip.fenced_components);
+            self.member.identities.complete(&mut vip.fenced_components);
         }
         Some(HostView {
             plan,
@@ -298,7 +306,7 @@ impl HostLoop {
 
     /// Logs each component transition once, and publishes the view to local subscribers.
     fn publish(&self, view: HostView) {
-        let before = self.node.host_view.borrow().plan.components.clone();
+        let before = self.member.views.host.borrow().plan.components.clone();
         for (name, status) in &view.plan.components {
             let from = before
                 .iter()
@@ -314,12 +322,12 @@ impl HostLoop {
                 );
             }
         }
-        self.node.host_view.send_replace(view);
+        self.member.views.host.send_replace(view);
     }
 
     /// The agent's certificate belongs to no component and is renewed outside the plan.
     fn add_agent_certificate(&self, report: &mut HostReport) {
-        let cert = self.node.leaf.borrow();
+        let cert = self.member.views.certificate.borrow();
         if let Some(not_after_s) = cert.not_after_s {
             report
                 .certificates
@@ -329,17 +337,17 @@ impl HostLoop {
     }
 
     async fn report_to_leader(&self, report: HostReport) {
-        match self.node.leader_address() {
+        match self.member.cluster.leader_address() {
             None => {
                 let now_ms = time::boot_ms();
-                self.node.fences.reported(&report, now_ms);
-                let unready = self.node.record_report(report, now_ms);
+                self.member.fences.reported(&report, now_ms);
+                let unready = self.member.record_report(report, now_ms);
                 // Without a leader there are no updates, and the last values apply until they expire.
-                if self.node.raft.is_leader() {
-                    self.node.learn_unready(unready, now_ms);
-                    self.node
+                if self.member.cluster.raft.is_leader() {
+                    self.member.learn_unready(unready, now_ms);
+                    self.member
                         .backup
-                        .learn_host(self.node.choose_backup_host(now_ms), now_ms);
+                        .learn_host(self.member.cluster.choose_backup_host(now_ms), now_ms);
                 }
             }
             Some(leader) => {
@@ -349,7 +357,8 @@ impl HostLoop {
                 // Ages in the response are counted from the request time, so a delayed response cannot make them seem more recent.
                 let sent_ms = time::boot_ms();
                 let response = self
-                    .node
+                    .member
+                    .cluster
                     .peer(leader)
                     .report(time::within(
                         Duration::from_millis(500),
@@ -359,18 +368,18 @@ impl HostLoop {
                 match response {
                     Ok(answer) => {
                         let answer = answer.into_inner();
-                        self.node.fences.learn(&answer.fences, sent_ms);
+                        self.member.fences.learn(&answer.fences, sent_ms);
                         let unready = answer.unready.into_iter().collect();
-                        self.node.learn_unready(unready, sent_ms);
+                        self.member.learn_unready(unready, sent_ms);
                         let backup_host = Some(answer.backup_host).filter(|id| *id != 0);
-                        self.node.backup.learn_host(backup_host, sent_ms);
+                        self.member.backup.learn_host(backup_host, sent_ms);
                         if answer.shipped_until_ms > 0 {
-                            self.node.backup.shipped(answer.shipped_until_ms);
+                            self.member.backup.shipped(answer.shipped_until_ms);
                         }
-                        self.node.membership.record_contact();
+                        self.member.membership.record_contact();
                     }
                     Err(error) => {
-                        self.node.membership.record_failure(&error);
+                        self.member.membership.record_failure(&error);
                         tracing::debug!(%error, "the leader did not accept this host's report");
                     }
                 }

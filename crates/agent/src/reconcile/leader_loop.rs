@@ -14,10 +14,12 @@ use std::time::Duration;
 
 use crate::error::{AgentError, host_error, problem};
 use crate::state::agent::Agent;
+use crate::state::cluster::raft_error;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::etcd_client;
-use crate::state::node::{Node, raft_error};
+use crate::state::member::Member;
 use crate::state::views::LeaderView;
+use crate::state::views::Views;
 use crate::time;
 use crate::vip::transfer::hand_leadership_over;
 
@@ -33,9 +35,9 @@ const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a host with a full disk stays leader if leadership returns to it.
 const FULL_DISK_COOLDOWN_MS: u64 = 60_000;
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let mut cluster = LeaderLoop {
-        node: Arc::clone(node),
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
+    let mut leader = LeaderLoop {
+        member: Arc::clone(member),
         spec: CurrentSpec::default(),
         etcd: None,
         leads_until_ms: 0,
@@ -44,7 +46,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     agent.tasks.spawn("cluster loop", async move {
         let run = async {
             loop {
-                let pause = match cluster.reconcile().await {
+                let pause = match leader.reconcile().await {
                     Outcome::Wait(pause) => pause,
                     Outcome::Failed => {
                         // Ignore notifications, which arrive constantly and would speed up the retries.
@@ -52,7 +54,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
                         continue;
                     }
                 };
-                let _ = tokio::time::timeout(pause, cluster.node.cluster_changed.notified()).await;
+                let _ = tokio::time::timeout(pause, leader.member.wakeups.leader.notified()).await;
                 // Batch the reports, which arrive from every host.
                 time::pause(MIN_INTERVAL).await;
             }
@@ -73,7 +75,7 @@ enum Outcome {
 }
 
 struct LeaderLoop {
-    node: Arc<Node>,
+    member: Arc<Member>,
     /// The active spec, parsed once per revision.
     spec: CurrentSpec,
     /// The cached client, keyed by its endpoints and the key revision.
@@ -84,42 +86,46 @@ struct LeaderLoop {
 
 impl LeaderLoop {
     async fn reconcile(&mut self) -> Outcome {
-        let status = self.node.raft.status().borrow().clone();
+        let status = self.member.cluster.raft.status().borrow().clone();
         let now_ms = time::boot_ms();
-        drop(self.node.reports_of_this_term(now_ms));
+        drop(self.member.cluster.reports_of_this_term(now_ms));
         if !status.is_leader {
-            self.node.leader_view.send_if_modified(|view| {
+            self.member.views.leader.send_if_modified(|view| {
                 let any = *view != LeaderView::default();
                 *view = LeaderView::default();
                 any
             });
             return Outcome::Wait(SETTLED);
         }
-        self.node
+        self.member
+            .cluster
             .reports()
             .replicated(&status.matched, status.last_log, now_ms);
-        if status.voters.len() > 1 && now_ms >= self.leads_until_ms && self.node.raft.is_full() {
+        if status.voters.len() > 1
+            && now_ms >= self.leads_until_ms
+            && self.member.cluster.raft.is_full()
+        {
             tracing::warn!(
                 "the disk is full, which blocks cluster changes; transferring leadership to another host"
             );
             // Otherwise leadership would rotate endlessly if all disks are full.
             self.leads_until_ms = now_ms + FULL_DISK_COOLDOWN_MS;
-            hand_leadership_over(&self.node).await;
+            hand_leadership_over(&self.member.cluster).await;
             return Outcome::Wait(CHANGING);
         }
         // An unfinished membership change blocks all others, and only this loop changes the membership.
         if status.changing
-            && let Err(error) = self.node.raft.complete_change().await
+            && let Err(error) = self.member.cluster.raft.complete_change().await
         {
             tracing::info!(%error, "a Raft membership change is not complete yet");
         }
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         let Some(spec) = self.spec.of(&state) else {
             return Outcome::Wait(CHANGING);
         };
         let generations_before = self.generations(&state);
-        let repairs = repair_needs_members(&state, &self.node.reports().aged(now_ms))
-            || comparison(&self.node).is_some_and(|found| found.differs());
+        let repairs = repair_needs_members(&state, &self.member.cluster.reports().aged(now_ms))
+            || comparison(&self.member.views).is_some_and(|found| found.differs());
         let etcd_members =
             if spec.control_plane.mode == Mode::Managed && (repairs || needs_etcd(&state)) {
                 self.etcd_members().await
@@ -127,14 +133,14 @@ impl LeaderLoop {
                 None
             };
         // The etcd call may have been slow, so read everything else after it.
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         let etcd_members = etcd_members.filter(|_| self.generations(&state) == generations_before);
-        let status = self.node.raft.status().borrow().clone();
+        let status = self.member.cluster.raft.status().borrow().clone();
         let now_ms = time::boot_ms();
-        let reports = self.node.reports().aged(now_ms);
+        let reports = self.member.cluster.reports().aged(now_ms);
         let majority = fence_majority(&state, &reports);
         let (fence_majority_since_ms, turn_since_ms, leader_since_ms) = {
-            let mut memory = self.node.reports();
+            let mut memory = self.member.cluster.reports();
             memory.fenced(majority, (status.term, state.lease.epoch), now_ms);
             memory.in_turn(state.host_in_turn(), now_ms);
             (
@@ -145,11 +151,12 @@ impl LeaderLoop {
         };
         let raft = raft_facts(&status);
         let unheard_ms = self
-            .node
+            .member
+            .cluster
             .reports()
             .unheard(state.hosts.values().map(|host| host.id), now_ms);
-        let quarantined = self.node.reports().quarantined(now_ms);
-        let etcd_hashes = comparison(&self.node);
+        let quarantined = self.member.cluster.reports().quarantined(now_ms);
+        let etcd_hashes = comparison(&self.member.views);
         let cx = ClusterCx {
             quarantined: &quarantined,
             wall_ms: time::wall_ms(),
@@ -158,7 +165,7 @@ impl LeaderLoop {
             state: &state,
             reports: &reports,
             raft: &raft,
-            leader_id: self.node.member.host_id,
+            leader_id: self.member.cluster.record.host_id,
             etcd_members: etcd_members.as_deref(),
             etcd_hashes: etcd_hashes.as_ref(),
             fence_majority_since_ms,
@@ -188,7 +195,7 @@ impl LeaderLoop {
                 Ok(()) => tracing::info!(effect = description, "the leader made a change"),
                 Err(error) => {
                     waiting = format!("{}: {}", error.context, error.cause);
-                    if self.node.leader_view.borrow().waiting != waiting {
+                    if self.member.views.leader.borrow().waiting != waiting {
                         tracing::info!(refused = %error, "a change is waiting");
                     }
                     problems.push(problem("", &error));
@@ -200,7 +207,7 @@ impl LeaderLoop {
                 }
             }
         }
-        self.node.leader_view.send_replace(LeaderView {
+        self.member.views.leader.send_replace(LeaderView {
             etcd_members,
             waiting,
             operations,
@@ -215,7 +222,7 @@ impl LeaderLoop {
 
     /// Each host's desired and reported etcd data generation. A member list is stale once these change.
     fn generations(&self, state: &ClusterState) -> Vec<(u64, u64)> {
-        let reports = self.node.reports().aged(0);
+        let reports = self.member.cluster.reports().aged(0);
         let reported = |id| {
             reports
                 .get(id)
@@ -229,7 +236,8 @@ impl LeaderLoop {
     }
 
     fn peer(&self, host_id: u64) -> Result<Peer, AgentError> {
-        self.node
+        self.member
+            .cluster
             .state()
             .host_by_id(host_id)
             .map(|host| Peer {
@@ -249,25 +257,29 @@ impl LeaderLoop {
     async fn execute(&mut self, effect: Effect) -> Result<(), AgentError> {
         match effect {
             Effect::RaftAddLearner { host_id } => self
-                .node
+                .member
+                .cluster
                 .raft
                 .add_learner(&self.peer(host_id)?)
                 .await
                 .map_err(|e| raft_error("add an agent as a learner", &e)),
             Effect::RaftPromote { host_id } => self
-                .node
+                .member
+                .cluster
                 .raft
                 .promote(host_id)
                 .await
                 .map_err(|e| raft_error("promote an agent to voter", &e)),
             Effect::RaftRemove { host_id } => self
-                .node
+                .member
+                .cluster
                 .raft
                 .remove(host_id)
                 .await
                 .map_err(|e| raft_error("remove an agent from Raft", &e)),
             Effect::RaftTransfer { host_id } => self
-                .node
+                .member
+                .cluster
                 .raft
                 .transfer_leader(host_id)
                 .await
@@ -308,7 +320,7 @@ impl LeaderLoop {
                 member_id,
             } => {
                 let context = "move etcd's leadership";
-                etcd_client::connect(&self.node.config, &[leader_url], context)?
+                etcd_client::connect(&self.member.cluster.config, &[leader_url], context)?
                     .move_leader(member_id)
                     .await
                     .map_err(|e| host_error(context, &e))
@@ -322,8 +334,12 @@ impl LeaderLoop {
             }
             // Never forward the command: another leader must not rely on this leader's observations (M2).
             Effect::Propose(command) => {
-                let actor = format!("host:{}", self.node.member.host_name);
-                self.node.propose_here(&actor, command).await.map(drop)
+                let actor = format!("host:{}", self.member.cluster.record.host_name);
+                self.member
+                    .cluster
+                    .propose_here(&actor, command)
+                    .await
+                    .map(drop)
             }
             // Only a host's plan produces these.
             Effect::EnsureDirectory { .. }
@@ -341,13 +357,13 @@ impl LeaderLoop {
 
     /// The client of this host's own member.
     fn etcd(&mut self, context: &str) -> Result<&EtcdClient, AgentError> {
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         let wanted = (
-            etcd_client::voters(&state, self.node.member.host_id),
+            etcd_client::voters(&state, self.member.cluster.record.host_id),
             state.keys.revision,
         );
         if self.etcd.as_ref().is_none_or(|(known, _)| *known != wanted) {
-            let client = etcd_client::connect(&self.node.config, &wanted.0, context)?;
+            let client = etcd_client::connect(&self.member.cluster.config, &wanted.0, context)?;
             self.etcd = Some((wanted, client));
         }
         self.etcd.as_ref().map(|(_, client)| client).ok_or_else(|| {
@@ -389,18 +405,18 @@ impl LeaderLoop {
 /// # Errors
 /// This host does not lead, or it cannot read the spec.
 pub(crate) fn with_cluster_cx<T>(
-    node: &Node,
+    member: &Member,
     context: &str,
     verdict: impl FnOnce(&ClusterCx<'_>) -> T,
 ) -> Result<T, AgentError> {
-    let status = node.raft.status().borrow().clone();
+    let status = member.cluster.raft.status().borrow().clone();
     if !status.is_leader {
         let error = khactl_raft::Error::NotLeader {
             leader: status.leader,
         };
         return Err(raft_error(context, &error));
     }
-    let state = node.state();
+    let state = member.cluster.state();
     let spec = state.readable_spec().ok_or_else(|| {
         AgentError::new(
             codes::STATE_INCOMPLETE,
@@ -410,10 +426,10 @@ pub(crate) fn with_cluster_cx<T>(
         )
     })?;
     let now_ms = time::boot_ms();
-    let reports = node.reports().aged(now_ms);
-    let etcd_members = node.leader_view.borrow().etcd_members.clone();
-    let quarantined = node.reports().quarantined(now_ms);
-    let etcd_hashes = comparison(node);
+    let reports = member.cluster.reports().aged(now_ms);
+    let etcd_members = member.views.leader.borrow().etcd_members.clone();
+    let quarantined = member.cluster.reports().quarantined(now_ms);
+    let etcd_hashes = comparison(&member.views);
     Ok(verdict(&ClusterCx {
         quarantined: &quarantined,
         wall_ms: time::wall_ms(),
@@ -422,7 +438,7 @@ pub(crate) fn with_cluster_cx<T>(
         state: &state,
         reports: &reports,
         raft: &raft_facts(&status),
-        leader_id: node.member.host_id,
+        leader_id: member.cluster.record.host_id,
         etcd_members: etcd_members.as_deref(),
         etcd_hashes: etcd_hashes.as_ref(),
         fence_majority_since_ms: None,
@@ -432,8 +448,8 @@ pub(crate) fn with_cluster_cx<T>(
     }))
 }
 
-fn comparison(node: &Node) -> Option<Comparison> {
-    node.etcd_view.borrow().comparison.clone()
+fn comparison(views: &Views) -> Option<Comparison> {
+    views.etcd.borrow().comparison.clone()
 }
 
 fn raft_facts(status: &khactl_raft::Status) -> RaftFacts {

@@ -7,19 +7,20 @@ use std::time::Duration;
 use crate::error::{AgentError, host_error};
 use crate::net::LiveCertificate;
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::local_store::own_user;
-use crate::state::member::Contact;
-use crate::state::node::Node;
+use crate::state::member::Member;
+use crate::state::member_record::Contact;
 use crate::time;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let stopping = agent.tasks.stopping();
-    let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
+    let (tasks, agent, member) = (&agent.tasks, Arc::clone(agent), Arc::clone(member));
     tasks.spawn("watch the agent's files", async move {
         tokio::select! {
-            () = run(&agent, &node) => {}
+            () = run(&agent, &member) => {}
             () = await_store_loss(&agent) => {}
             () = stopping => {}
         }
@@ -35,10 +36,10 @@ pub(crate) async fn await_store_loss(agent: &Agent) {
     agent.restart_requested.notify_one();
 }
 
-async fn run(agent: &Agent, node: &Node) {
-    let (mut applied, mut last_error) = (node.raft.applied(), None);
-    while node.membership.removed().is_none() {
-        let error = check_and_repair(agent, node).await.err();
+async fn run(agent: &Agent, member: &Member) {
+    let (mut applied, mut last_error) = (member.cluster.raft.applied(), None);
+    while member.membership.removed().is_none() {
+        let error = check_and_repair(agent, &member.cluster).await.err();
         if let Some(failure) = error.as_ref().filter(|_| error != last_error) {
             tracing::warn!(refused = %failure, "the agent's files were not checked");
         }
@@ -49,8 +50,8 @@ async fn run(agent: &Agent, node: &Node) {
     }
 }
 
-async fn check_and_repair(agent: &Agent, node: &Node) -> Result<(), AgentError> {
-    let (store, state) = (&agent.store, node.state());
+async fn check_and_repair(agent: &Agent, cluster: &Cluster) -> Result<(), AgentError> {
+    let (store, state) = (&agent.store, cluster.state());
     store.restore_identity().await?;
     let raft = agent.config.data("raft");
     if raft.is_dir() {
@@ -58,13 +59,13 @@ async fn check_and_repair(agent: &Agent, node: &Node) -> Result<(), AgentError> 
         private.map_err(|error| host_error("protect the Raft store", &error))?;
     }
     // An agent of level 0 would leave the copy behind when it resets the host.
-    if state.feature_level == 0 || node.host().is_none() {
+    if state.feature_level == 0 || cluster.host().is_none() {
         return Ok(());
     }
     let others = state
         .hosts
         .values()
-        .filter(|host| host.id != node.member.host_id);
+        .filter(|host| host.id != cluster.record.host_id);
     let peers: Vec<_> = others
         .map(|host| Contact {
             id: host.id,
@@ -82,10 +83,10 @@ async fn check_and_repair(agent: &Agent, node: &Node) -> Result<(), AgentError> 
         if LiveCertificate::new(&tls).is_err() {
             return Ok(());
         }
-        store.save_identity(&tls, &node.sealing()).await?;
+        store.save_identity(&tls, &cluster.sealing()).await?;
         store.save_has_store().await?;
-        if !matches!(store.member().await, Ok(Some(_))) {
-            store.save_member(&node.member).await?;
+        if !matches!(store.member_record().await, Ok(Some(_))) {
+            store.save_member_record(&cluster.record).await?;
         }
     }
     store.copy_identity(peers).await

@@ -11,24 +11,25 @@ use std::time::Duration;
 use crate::bundle;
 use crate::preflight::external;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::member::Member;
+use crate::state::views::Views;
 use crate::time;
 
 /// Polling is needed because no event signals that a bundle has arrived or an API server responds.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let node = Arc::clone(node);
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
+    let member = Arc::clone(member);
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("check this host's steps", async move {
         let run = async {
-            let mut applied = node.raft.applied();
+            let mut applied = member.cluster.raft.applied();
             loop {
                 applied.borrow_and_update();
-                let steps = check(&node).await;
+                let steps = check(&member).await;
                 let idle = steps.is_empty();
-                if node.own_steps.send_replace(steps) != *node.own_steps.borrow() {
-                    node.changed.notify_one();
+                if member.views.own_steps.send_replace(steps) != *member.views.own_steps.borrow() {
+                    member.wakeups.host.notify_one();
                 }
                 if !idle {
                     time::pause(CHECK_INTERVAL).await;
@@ -45,33 +46,33 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
 }
 
 /// Each step with what it waits for; empty while this host has no such operation.
-async fn check(node: &Node) -> BTreeMap<String, Option<String>> {
-    let state = node.state();
+async fn check(member: &Member) -> BTreeMap<String, Option<String>> {
+    let state = member.cluster.state();
     let kinds = [
         OperationKind::Init,
         OperationKind::Join,
         OperationKind::Recover,
     ];
-    let own = state
-        .running_operations()
-        .find(|(_, known)| kinds.contains(&known.kind) && known.host_name == node.member.host_name);
+    let own = state.running_operations().find(|(_, known)| {
+        kinds.contains(&known.kind) && known.host_name == member.cluster.record.host_name
+    });
     let Some((_, operation)) = own else {
         return BTreeMap::new();
     };
-    let mut steps = BTreeMap::from([(CERTIFICATES.to_owned(), certificates(node).err())]);
+    let mut steps = BTreeMap::from([(CERTIFICATES.to_owned(), certificates(&member.views).err())]);
     if operation.kind == OperationKind::Join {
-        steps.insert(BUNDLE.to_owned(), bundle::missing(node).await);
+        steps.insert(BUNDLE.to_owned(), bundle::missing(member).await);
     } else if let Some(spec) = state.readable_spec().filter(|_| !state.runs_etcd()) {
         steps.insert(
             API_AT_VIP.to_owned(),
-            external::answers_at_vip(node, &spec).await.err(),
+            external::answers_at_vip(member, &spec).await.err(),
         );
     }
     steps
 }
 
-fn certificates(node: &Node) -> Result<(), String> {
-    let view = node.host_view.borrow();
+fn certificates(views: &Views) -> Result<(), String> {
+    let view = views.host.borrow();
     match view.plan.components.iter().find(|(name, _)| *name == "pki") {
         Some((_, Status::Ready | Status::Absent)) => Ok(()),
         Some((_, status)) => {

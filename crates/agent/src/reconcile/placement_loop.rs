@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::current_spec::CurrentSpec;
-use crate::state::node::Node;
 use crate::time;
 use crate::vip::transfer;
 
 /// Reports come once a second and at every change.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, cluster: &Arc<Cluster>) {
     let placement = PlacementLoop {
-        node: Arc::clone(node),
+        cluster: Arc::clone(cluster),
         spec: CurrentSpec::default(),
         fitness: FitnessHistory::default(),
         term: None,
@@ -31,7 +31,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
 }
 
 struct PlacementLoop {
-    node: Arc<Node>,
+    cluster: Arc<Cluster>,
     /// The active spec, parsed once per revision.
     spec: CurrentSpec,
     fitness: FitnessHistory,
@@ -50,7 +50,7 @@ impl PlacementLoop {
 
     fn plan(&mut self) -> Option<Move> {
         let (term, leads) = {
-            let status = self.node.raft.status();
+            let status = self.cluster.raft.status();
             let status = status.borrow();
             (status.term, status.is_leader)
         };
@@ -62,9 +62,9 @@ impl PlacementLoop {
             return None;
         }
         let now_ms = time::boot_ms();
-        let reports = self.node.reports().aged(now_ms);
-        let node = Arc::clone(&self.node);
-        node.machine.read(|machine| {
+        let reports = self.cluster.reports().aged(now_ms);
+        let cluster = Arc::clone(&self.cluster);
+        cluster.replica.read(|machine| {
             let state = machine.state();
             let spec = self.spec.of(state)?;
             self.fitness.observe(state, &reports, now_ms);
@@ -79,13 +79,13 @@ impl PlacementLoop {
     }
 
     async fn execute(&mut self, wanted: &Move) {
-        let state = self.node.state();
+        let state = self.cluster.state();
         let Some(holder) = state.host_by_id(wanted.from) else {
             return;
         };
         // Record the attempt even if it fails, so that it is not retried immediately.
         self.fitness.moves(time::boot_ms());
-        match transfer::hand_over(&self.node, holder, wanted.to).await {
+        match transfer::hand_over(&self.cluster, holder, wanted.to).await {
             Ok(true) => {
                 self.fitness.moved(wanted.to);
                 tracing::info!(

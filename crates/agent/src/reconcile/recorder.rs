@@ -6,24 +6,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::state::agent::Agent;
+use crate::state::member::Member;
+use crate::state::member_record::MemberRecord;
 use crate::state::monitoring::{EVENTS_FILE, save};
-use crate::state::node::Node;
 use crate::time;
 use crate::vip::client::VipClient;
 
 /// Batches events into one write, and keeps that write out of an etcd leader election.
 const SAVE_AFTER: Duration = Duration::from_secs(2);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
+    let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
     agent.tasks.spawn("record events", async move {
-        let mut history = node.monitoring.events.subscribe();
+        let mut history = member.monitoring.events.subscribe();
         let started = format!("khad {} started", env!("CARGO_PKG_VERSION"));
-        node.monitoring.record(Event {
+        member.monitoring.record(Event {
             cause: format!("the host has been up for {} s", time::boot_ms() / 1_000),
-            ..local_event(&node, event::AGENT_STARTED, started)
+            ..local_event(&member.cluster.record, event::AGENT_STARTED, started)
         });
-        let watch = async { tokio::join!(components(&node), vip(&node), leadership(&node)) };
+        let watch = async { tokio::join!(components(&member), vip(&member), leadership(&member)) };
         tokio::pin!(watch, stopping);
         let mut stopped = false;
         while !stopped {
@@ -37,33 +38,36 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
                 () = &mut stopping => true,
             };
             let events = history.borrow_and_update().clone();
-            save(node.config.data(EVENTS_FILE), events).await;
+            save(member.cluster.config.data(EVENTS_FILE), events).await;
         }
     });
 }
 
-fn local_event(node: &Node, kind: &str, message: impl Into<String>) -> Event {
-    Event::new(time::wall_ms(), &node.member.host_name, kind, message)
+fn local_event(record: &MemberRecord, kind: &str, message: impl Into<String>) -> Event {
+    Event::new(time::wall_ms(), &record.host_name, kind, message)
 }
 
-async fn components(node: &Node) {
-    let (mut view, mut components) = (node.host_view.subscribe(), Components::default());
+async fn components(member: &Member) {
+    let (mut view, mut components) = (member.views.host.subscribe(), Components::default());
     while view.changed().await.is_ok() {
         if let Some(report) = &view.borrow_and_update().report {
-            let events =
-                components.observe(&node.member.host_name, &report.components, time::wall_ms());
+            let events = components.observe(
+                &member.cluster.record.host_name,
+                &report.components,
+                time::wall_ms(),
+            );
             for event in events {
-                node.monitoring.record(event);
+                member.monitoring.record(event);
             }
         }
     }
 }
 
 /// khavip keeps its last takeover, so one that happened while khad was down is recorded too.
-async fn vip(node: &Node) {
+async fn vip(member: &Member) {
     let (mut view, khavip) = (
-        node.vip_view.subscribe(),
-        VipClient::new(&node.config.vip_socket()),
+        member.views.vip.subscribe(),
+        VipClient::new(&member.cluster.config.vip_socket()),
     );
     let (mut held, mut recorded_ms) = (false, 0);
     while view.changed().await.is_ok() {
@@ -81,14 +85,14 @@ async fn vip(node: &Node) {
             (held, recorded_ms) = (true, last.at_boottime_ms);
             let age_ms =
                 i64::try_from(time::boot_ms().saturating_sub(last.at_boottime_ms)).unwrap_or(0);
-            let state = node.state();
+            let state = member.cluster.state();
             let previous = state
                 .host_by_id(last.previous_id)
                 .map(|host| host.name.as_str());
             let lease_ms = state.readable_spec().map_or(0, |spec| spec.vip.lease_ms());
             let event = takeover(
                 time::wall_ms() - age_ms,
-                &node.member.host_name,
+                &member.cluster.record.host_name,
                 previous,
                 last.silent_ms,
                 lease_ms,
@@ -99,35 +103,38 @@ async fn vip(node: &Node) {
                     && known.message == event.message
                     && known.at_ms.abs_diff(event.at_ms) < 1_000
             };
-            if node.monitoring.events.borrow().iter().any(same) {
+            if member.monitoring.events.borrow().iter().any(same) {
                 held = holding;
             } else {
-                node.monitoring.record(event);
+                member.monitoring.record(event);
             }
         }
         if held && !holding {
-            let message = format!("{} no longer holds the VIP", node.member.host_name);
-            node.monitoring.record(Event {
+            let message = format!(
+                "{} no longer holds the VIP",
+                member.cluster.record.host_name
+            );
+            member.monitoring.record(Event {
                 cause,
-                ..local_event(node, event::VIP_RELEASED, message)
+                ..local_event(&member.cluster.record, event::VIP_RELEASED, message)
             });
         }
         held = holding;
     }
 }
 
-async fn leadership(node: &Node) {
-    let (mut status, mut leader) = (node.raft.status(), None);
+async fn leadership(member: &Member) {
+    let (mut status, mut leader) = (member.cluster.raft.status(), None);
     loop {
         let (now, term) = {
             let status = status.borrow_and_update();
             (status.leader.as_ref().map(|peer| peer.id), status.term)
         };
-        if now == Some(node.member.host_id) && now != leader {
-            let state = node.state();
+        if now == Some(member.cluster.record.host_id) && now != leader {
+            let state = member.cluster.state();
             let previous = leader.and_then(|id| state.host_by_id(id));
             let cause = previous.map_or_else(String::new, |host| {
-                let lost = node.silent_hosts.borrow().contains(&host.id);
+                let lost = member.views.silent_hosts.borrow().contains(&host.id);
                 format!(
                     "{} {}",
                     host.name,
@@ -138,10 +145,13 @@ async fn leadership(node: &Node) {
                     }
                 )
             });
-            let message = format!("{} leads the agents in term {term}", node.member.host_name);
-            node.monitoring.record(Event {
+            let message = format!(
+                "{} leads the agents in term {term}",
+                member.cluster.record.host_name
+            );
+            member.monitoring.record(Event {
                 cause,
-                ..local_event(node, event::LEADER_ELECTED, message)
+                ..local_event(&member.cluster.record, event::LEADER_ELECTED, message)
             });
         }
         leader = now.or(leader);

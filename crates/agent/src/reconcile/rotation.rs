@@ -17,9 +17,10 @@ use crate::error::AgentError;
 use crate::pki::api_client::api;
 use crate::pki::{issue, new_keys};
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::manifests;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::status::encryption;
 use crate::time;
 
@@ -33,37 +34,37 @@ const CONCURRENT_REWRITES: usize = 8;
 /// The maximum number of Secrets listed in a message.
 const SECRETS_NAMED: usize = 20;
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
+    let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
     agent.tasks.spawn("rotation", async move {
         tokio::select! {
-            () = run(&node) => {}
+            () = run(&member) => {}
             () = stopping => {}
         }
     });
 }
 
-async fn run(node: &Node) {
+async fn run(member: &Member) {
     let mut spec = CurrentSpec::default();
-    let actor = format!("host:{}", node.member.host_name);
+    let actor = format!("host:{}", member.cluster.record.host_name);
     loop {
         time::pause(POLL_INTERVAL).await;
-        let command = if let Some(due) = due(node) {
+        let command = if let Some(due) = due(&member.cluster) {
             let superseded = async {
-                while self::due(node).as_ref() == Some(&due) {
+                while self::due(&member.cluster).as_ref() == Some(&due) {
                     time::pause(POLL_INTERVAL).await;
                 }
             };
             tokio::select! {
-                command = run_with_retries(node, &actor, &due) => Some(command),
+                command = run_with_retries(member, &actor, &due) => Some(command),
                 () = superseded => None,
             }
         } else {
-            forget_request(node).or_else(|| begin(node, &mut spec))
+            forget_request(&member.cluster).or_else(|| begin(&member.cluster, &mut spec))
         };
-        node.rotation_task.send_replace(String::new());
+        member.views.rotation_task.send_replace(String::new());
         if let Some(command) = command
-            && let Err(error) = node.propose_here(&actor, command).await
+            && let Err(error) = member.cluster.propose_here(&actor, command).await
         {
             tracing::info!(refused = %error, "a step of a rotation was not recorded");
         }
@@ -71,18 +72,18 @@ async fn run(node: &Node) {
 }
 
 /// The task that this host has to execute now.
-fn due(node: &Node) -> Option<(u64, Operation, RotationTask)> {
-    let state = node.state();
+fn due(cluster: &Cluster) -> Option<(u64, Operation, RotationTask)> {
+    let state = cluster.state();
     let (id, record) = state
         .running(OperationKind::Rotate)
         .filter(|(_, record)| !record.paused)?;
-    let task = RotationTask::of(record).filter(|_| node.raft_view().leading)?;
+    let task = RotationTask::of(record).filter(|_| cluster.raft_view().leading)?;
     Some((id, record.clone(), task))
 }
 
 /// Deletes the record of a request that has no keys left.
-fn forget_request(node: &Node) -> Option<Command> {
-    (node.raft_view().leading && requested::is_obsolete(&node.state()))
+fn forget_request(cluster: &Cluster) -> Option<Command> {
+    (cluster.raft_view().leading && requested::is_obsolete(&cluster.state()))
         .then(|| delete_secret(requested::SECRET))
 }
 
@@ -95,9 +96,9 @@ fn delete_secret(name: &str) -> Command {
 }
 
 /// Resumes a rotation that a recovery or a restore has interrupted, or enables encryption.
-fn begin(node: &Node, spec: &mut CurrentSpec) -> Option<Command> {
-    let state = node.state();
-    if !node.raft_view().leading || state.running_operations().next().is_some() {
+fn begin(cluster: &Cluster, spec: &mut CurrentSpec) -> Option<Command> {
+    let state = cluster.state();
+    if !cluster.raft_view().leading || state.running_operations().next().is_some() {
         return None;
     }
     if !state.rotating().is_empty() {
@@ -109,8 +110,8 @@ fn begin(node: &Node, spec: &mut CurrentSpec) -> Option<Command> {
     let key = new_keys::generate(
         Key::Encryption,
         &spec,
-        &node.sealing(),
-        &node.member.cluster_id,
+        &cluster.sealing(),
+        &cluster.record.cluster_id,
     )
     .ok()?;
     Some(Command::Keys(KeyCommand::Begin { next: vec![key] }))
@@ -118,7 +119,7 @@ fn begin(node: &Node, spec: &mut CurrentSpec) -> Option<Command> {
 
 /// Retries a task until it succeeds or has failed for too long. Returns the command that records the outcome.
 async fn run_with_retries(
-    node: &Node,
+    member: &Member,
     actor: &str,
     (id, record, task): &(u64, Operation, RotationTask),
 ) -> Command {
@@ -130,13 +131,13 @@ async fn run_with_retries(
     let mut failing_since_ms = None;
     loop {
         let outcome = match task {
-            RotationTask::Reseal => reseal(node, actor)
+            RotationTask::Reseal => reseal(&member.cluster, actor)
                 .await
                 .map(|()| None)
                 .map_err(|error| error.cause),
-            RotationTask::Reencrypt => reencrypt(node, actor).await.map(|()| None),
-            RotationTask::ListTokens => list_tokens(node, record).await.map(Some),
-            RotationTask::Unpublish => unpublish(node).await.map(|()| None),
+            RotationTask::Reencrypt => reencrypt(member, actor).await.map(|()| None),
+            RotationTask::ListTokens => list_tokens(member, record).await.map(Some),
+            RotationTask::Unpublish => unpublish(member).await.map(|()| None),
         };
         let why = match outcome {
             Ok(Some(text)) => return halt(CONFIRM_DROP, text),
@@ -165,27 +166,30 @@ async fn run_with_retries(
                 ),
             );
         }
-        node.rotation_task.send_replace(format!("retrying: {why}"));
+        member
+            .views
+            .rotation_task
+            .send_replace(format!("retrying: {why}"));
         time::pause(RETRY_INTERVAL).await;
     }
 }
 
 /// Repeats until a pass finds everything sealed with the active key.
-async fn reseal(node: &Node, actor: &str) -> Result<(), AgentError> {
+async fn reseal(cluster: &Cluster, actor: &str) -> Result<(), AgentError> {
     loop {
-        node.barrier().await?;
-        let state = node.state();
+        cluster.barrier().await?;
+        let state = cluster.state();
         let commands = reseal_secrets(
             &state,
-            &node.sealing_keys.of(&state),
-            &node.member.cluster_id,
+            &cluster.sealing_keys.of(&state),
+            &cluster.record.cluster_id,
         )?;
         let mut changed = !commands.is_empty();
         for command in commands {
-            node.propose_here(actor, Command::Keys(command)).await?;
+            cluster.propose_here(actor, Command::Keys(command)).await?;
         }
         for (name, set) in &state.manifests.sets {
-            changed |= manifests::reseal(node, actor, name, set, issue::entropy()?).await?;
+            changed |= manifests::reseal(cluster, actor, name, set, issue::entropy()?).await?;
         }
         if !changed {
             return Ok(());
@@ -228,27 +232,31 @@ fn reseal_secrets(
 }
 
 /// Repeats until a scan of etcd finds every Secret encrypted with the active key.
-async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
-    let active = node
+async fn reencrypt(member: &Member, actor: &str) -> Result<(), String> {
+    let active = member
+        .cluster
         .state()
         .active_key(Key::Encryption)
         .map(|key| key.public_pem);
     let (mut before, mut not_found) = (Vec::new(), BTreeMap::new());
     loop {
-        let (before_scan, mut stale) = (node.state(), Vec::new());
-        let scanned = encryption::scan(node, |name, key| {
+        let (before_scan, mut stale) = (member.cluster.state(), Vec::new());
+        let scanned = encryption::scan(&member.cluster, |name, key| {
             stale.extend((Some(&key) != active.as_ref()).then(|| (name.to_owned(), key)));
         });
         scanned.await.map_err(|error| error.cause)?;
         match stale.first() {
-            None => return forget_read_keys(node, actor, &before_scan).await,
+            None => return forget_read_keys(&member.cluster, actor, &before_scan).await,
             Some((secret, key)) if stale == before => {
                 let answer = not_found.get(secret).map(String::as_str);
                 return Err(why_not_rewritten(secret, key, answer));
             }
             Some(_) => before.clone_from(&stale),
         }
-        let (api, total) = (&api(node).await.map_err(|error| error.cause)?, stale.len());
+        let (api, total) = (
+            &api(member).await.map_err(|error| error.cause)?,
+            stale.len(),
+        );
         let rewrite = |(secret, key): (String, String)| async move {
             let (namespace, name) = secret.split_once('/').unwrap_or_default();
             match rotation::rewrite_secret(api, namespace, name).await {
@@ -266,15 +274,21 @@ async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
             .enumerate();
         while let Some((done, outcome)) = outcomes.next().await {
             not_found.extend(outcome?);
-            node.rotation_task
+            member
+                .views
+                .rotation_task
                 .send_replace(format!("{} of {total} Secrets are rewritten", done + 1));
         }
     }
 }
 
 /// Deletes the keys of a restored backup if they are for Secrets alone. A restore since `scanned` may need them again.
-async fn forget_read_keys(node: &Node, actor: &str, scanned: &ClusterState) -> Result<(), String> {
-    let state = node.state();
+async fn forget_read_keys(
+    cluster: &Cluster,
+    actor: &str,
+    scanned: &ClusterState,
+) -> Result<(), String> {
+    let state = cluster.state();
     let restores = |state: &ClusterState| {
         state
             .operations
@@ -284,11 +298,12 @@ async fn forget_read_keys(node: &Node, actor: &str, scanned: &ClusterState) -> R
     };
     let undisturbed =
         scanned.running(OperationKind::Restore).is_none() && restores(&state) == restores(scanned);
-    let keys = issue::secret(&state, &node.sealing(), READ_KEYS)
+    let keys = issue::secret(&state, &cluster.sealing(), READ_KEYS)
         .ok()
         .filter(|_| undisturbed);
     if keys.is_some_and(|keys| khactl_plan::spec::encryption::is_for_secrets_alone(&keys)) {
-        node.propose_here(actor, delete_secret(READ_KEYS))
+        cluster
+            .propose_here(actor, delete_secret(READ_KEYS))
             .await
             .map_err(|error| error.cause)?;
     }
@@ -296,8 +311,8 @@ async fn forget_read_keys(node: &Node, actor: &str, scanned: &ClusterState) -> R
 }
 
 /// Returns what the operator has to do before the old key is dropped.
-async fn list_tokens(node: &Node, record: &Operation) -> Result<String, String> {
-    let api = api(node).await.map_err(|error| error.cause)?;
+async fn list_tokens(member: &Member, record: &Operation) -> Result<String, String> {
+    let api = api(member).await.map_err(|error| error.cause)?;
     let mut secrets = rotation::token_secrets(&api)
         .await
         .map_err(|error| error.to_string())?;
@@ -312,8 +327,8 @@ async fn list_tokens(node: &Node, record: &Operation) -> Result<String, String> 
     })
 }
 
-async fn unpublish(node: &Node) -> Result<(), String> {
-    let state = node.state();
+async fn unpublish(member: &Member) -> Result<(), String> {
+    let state = member.cluster.state();
     let flags = [
         ("client-ca-file", Key::Kubernetes),
         ("requestheader-client-ca-file", Key::FrontProxy),
@@ -322,7 +337,7 @@ async fn unpublish(node: &Node) -> Result<(), String> {
         .into_iter()
         .filter_map(|(flag, key)| Some((flag, state.trusted_pem(key)?)))
         .collect();
-    let api = api(node).await.map_err(|error| error.cause)?;
+    let api = api(member).await.map_err(|error| error.cause)?;
     rotation::publish_cas(&api, &bundles)
         .await
         .map_err(|error| error.to_string())

@@ -18,18 +18,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 
 /// The timeout of one API call. The balancer gives up on a dead API server sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The size limit for a certificate or key file.
 const PEM_BYTES_MAX: u64 = 256 * 1024;
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     for component in ELECTING {
-        own::spawn(agent, node, component);
+        own::spawn(agent, member, component);
     }
-    lost::spawn(agent, node);
+    lost::spawn(agent, member);
 }
 
 /// The kernel's hostname, as the local components see it.
@@ -42,7 +43,7 @@ pub(crate) fn machine() -> String {
 
 /// A client for a component's Lease. It uses that component's certificate and connects through this host's balancer.
 async fn client(
-    node: &Node,
+    cluster: &Cluster,
     component: ComponentName,
     port: u16,
 ) -> Result<LeaseClient, HostError> {
@@ -51,13 +52,13 @@ async fn client(
         _ => "scheduler",
     };
     let read = |file: String| async move {
-        let path = node.config.data(&format!("pki/{component}/{file}"));
+        let path = cluster.config.data(&format!("pki/{component}/{file}"));
         files::read(path, PEM_BYTES_MAX)
             .await
             .map(Option::unwrap_or_default)
     };
     let material = TlsMaterial {
-        ca_pem: node
+        ca_pem: cluster
             .state()
             .trusted_pem(Key::Kubernetes)
             .unwrap_or_default()

@@ -33,7 +33,7 @@ use crate::pki::issue::LEASE_KEY;
 use crate::reconcile::executor::EffectExecutor;
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::state::views::VipView;
 use crate::time;
 use crate::vip::client::{LeaseKeys, VipClient, request};
@@ -88,11 +88,11 @@ impl Release {
     }
 }
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, paths: Paths, jitter: u64) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, paths: Paths, jitter: u64) {
     let vip = VipLoop {
         agent: Arc::clone(agent),
-        node: Arc::clone(node),
-        executor: EffectExecutor::new(Arc::clone(agent), Arc::clone(node)),
+        member: Arc::clone(member),
+        executor: EffectExecutor::new(Arc::clone(agent), Arc::clone(&member.cluster)),
         client: VipClient::new(&agent.config.vip_socket()),
         paths: Arc::new(paths),
         spec: CurrentSpec::default(),
@@ -117,7 +117,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, paths: Paths, jitter: 
 
 struct VipLoop {
     agent: Arc<Agent>,
-    node: Arc<Node>,
+    member: Arc<Member>,
     executor: EffectExecutor,
     client: VipClient,
     paths: Arc<Paths>,
@@ -142,14 +142,14 @@ struct VipLoop {
 impl VipLoop {
     async fn run(mut self) {
         let mut processes = self.agent.processes.changes();
-        let node = Arc::clone(&self.node);
+        let member = Arc::clone(&self.member);
         loop {
             processes.borrow_and_update();
             let pause = self.reconcile().await;
             tokio::select! {
                 () = self.released() => {}
                 _ = processes.changed() => {}
-                () = node.vip_changed.notified() => {}
+                () = member.wakeups.vip.notified() => {}
                 () = time::pause(pause) => {}
             }
         }
@@ -204,13 +204,16 @@ impl VipLoop {
 
     /// Observes, plans and executes once. Returns the maximum delay until the next pass.
     async fn reconcile(&mut self) -> Duration {
-        if self.node.membership.removed().is_some() {
+        if self.member.membership.removed().is_some() {
             return SETTLED;
         }
         // Read this before the state, so that an epoch older than the confirming read is not treated as confirmed (A8).
-        let confirmed = self.node.confirmed.load(Ordering::Acquire);
-        let state = self.node.state();
-        let Some(host) = state.host_by_id(self.node.member.host_id).cloned() else {
+        let confirmed = self.member.cluster.confirmed.load(Ordering::Acquire);
+        let state = self.member.cluster.state();
+        let Some(host) = state
+            .host_by_id(self.member.cluster.record.host_id)
+            .cloned()
+        else {
             return UNSETTLED;
         };
         let Some(spec) = self.spec.of(&state) else {
@@ -243,7 +246,7 @@ impl VipLoop {
             vip: fact.clone(),
             health_ca: self.health_ca.reload(&spec),
             confirmed,
-            unready: self.node.unready.hosts(time::boot_ms()),
+            unready: self.member.unready.hosts(time::boot_ms()),
             ..Facts::default()
         };
         let paths = Arc::clone(&self.paths);
@@ -324,7 +327,7 @@ impl VipLoop {
         let hosts = state.hosts.values();
         let drained = hosts.filter(|host| fact.draining.contains(&host.name));
         let ids = drained.map(|host| host.id).collect();
-        self.node.unready.learn(ids, time::boot_ms());
+        self.member.unready.learn(ids, time::boot_ms());
     }
 
     async fn push_config(
@@ -335,7 +338,7 @@ impl VipLoop {
         let keys = self.lease_keys(state)?;
         let identity = self
             .health_client
-            .pem(&self.node, config.health.identity_day)?;
+            .pem(&self.member.cluster, config.health.identity_day)?;
         self.client
             .push_config(config, &keys, identity)
             .await
@@ -350,7 +353,7 @@ impl VipLoop {
     }
 
     fn lease_keys(&self, state: &ClusterState) -> Result<LeaseKeys, AgentError> {
-        let sealing = self.node.sealing_keys.of(state);
+        let sealing = self.member.cluster.sealing_keys.of(state);
         let second = state.second_key(Key::Lease);
         let second = second.map(|key| issue::unseal(state, &sealing, LEASE_KEY, &key.sealed));
         Ok(LeaseKeys {
@@ -392,7 +395,7 @@ impl VipLoop {
     /// Wakes the host loop to send a report if anything other than measurements has changed.
     fn publish(&self, view: VipView) {
         let mut changed = false;
-        self.node.vip_view.send_modify(|known| {
+        self.member.views.vip.send_modify(|known| {
             changed = without_measurements(known.fact.as_ref())
                 != without_measurements(view.fact.as_ref())
                 || known.health_ca != view.health_ca
@@ -401,7 +404,7 @@ impl VipLoop {
             *known = view;
         });
         if changed {
-            self.node.changed.notify_one();
+            self.member.wakeups.host.notify_one();
         }
     }
 

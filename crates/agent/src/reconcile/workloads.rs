@@ -8,34 +8,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
+use crate::state::member_record::MemberRecord;
 use crate::state::workloads::WorkloadView;
 use crate::time;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let node = Arc::clone(node);
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
+    let member = Arc::clone(member);
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("workloads", async move {
         tokio::select! {
-            () = follow_leadership(&node) => {}
-            () = checks::reach_services(&node) => {}
+            () = follow_leadership(&member) => {}
+            () = checks::reach_services(&member) => {}
             () = stopping => {}
         }
     });
 }
 
-async fn follow_leadership(node: &Node) {
+async fn follow_leadership(member: &Member) {
     // A leader that has lost its quorum stops too: a majority may have changed the sets.
     let term = || {
-        let raft = node.raft_view();
-        (raft.leading && node.state().runs_etcd()).then_some(raft.term)
+        let raft = member.cluster.raft_view();
+        (raft.leading && member.cluster.state().runs_etcd()).then_some(raft.term)
     };
     loop {
         time::pause(POLL_INTERVAL).await;
         let Some(led) = term() else { continue };
-        if node.barrier().await.is_err() {
+        if member.cluster.barrier().await.is_err() {
             continue;
         }
         let deposed = async {
@@ -45,18 +47,21 @@ async fn follow_leadership(node: &Node) {
         };
         tokio::select! {
             () = deposed => {}
-            () = sets::run(node) => {}
-            () = builtin::run(node) => {}
-            () = checks::approve_certificates(node) => {}
-            () = checks::survey(node) => {}
+            () = sets::run(member) => {}
+            () = builtin::run(member) => {}
+            () = checks::approve_certificates(member) => {}
+            () = checks::survey(member) => {}
         }
-        node.workloads.leader.send_replace(WorkloadView::default());
+        member
+            .workloads
+            .leader
+            .send_replace(WorkloadView::default());
     }
 }
 
 /// The revisions of the spec, the manifests and the keys.
-fn revisions(node: &Node) -> (u64, u64, u64) {
-    let state = node.state();
+fn revisions(cluster: &Cluster) -> (u64, u64, u64) {
+    let state = cluster.state();
     (
         state.specs.last().map_or(0, |spec| spec.revision),
         state.manifests.revision,
@@ -65,15 +70,15 @@ fn revisions(node: &Node) -> (u64, u64, u64) {
 }
 
 /// Waits until [`revisions`] differs from `seen`.
-async fn changed(node: &Node, seen: (u64, u64, u64)) {
-    let mut applied = node.raft.applied();
-    while revisions(node) == seen {
+async fn changed(cluster: &Cluster, seen: (u64, u64, u64)) {
+    let mut applied = cluster.raft.applied();
+    while revisions(cluster) == seen {
         if applied.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 }
 
-fn actor(node: &Node) -> String {
-    format!("host:{}", node.member.host_name)
+fn actor(record: &MemberRecord) -> String {
+    format!("host:{}", record.host_name)
 }

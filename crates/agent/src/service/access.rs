@@ -110,10 +110,11 @@ fn granted(agent: &Agent, caller: &Caller) -> Option<Level> {
         return Some(Level::Root);
     }
     let (name, claimed) = caller.identity.user()?;
-    let node = agent
-        .node()
-        .filter(|node| node.membership.removed().is_none())?;
-    let role = node
+    let member = agent
+        .member()
+        .filter(|member| member.membership.removed().is_none())?;
+    let role = member
+        .cluster
         .state()
         .role_of(name, caller.key_pin.as_ref()?, time::wall_ms())?;
     Some(Level::Role(role.min(claimed)))
@@ -144,8 +145,8 @@ pub(super) fn require(agent: &Agent, caller: &Caller, level: Level) -> Result<()
 pub(super) fn redactor(agent: &Agent, caller: &Caller) -> Option<Arc<Redactor>> {
     let of_cluster = || {
         agent
-            .node()
-            .map(|node| node.monitoring.redactor(&node.state()))
+            .member()
+            .map(|member| member.monitoring.redactor(&member.cluster.state()))
             .unwrap_or_default()
     };
     (granted(agent, caller) < Some(Level::Role(Admin))).then(of_cluster)
@@ -161,11 +162,13 @@ pub(super) fn actor(agent: &Agent, caller: &Caller) -> String {
 /// rejects remote admin calls.
 async fn check(agent: &Agent, caller: &Caller, call: &str, level: Level) -> Result<(), Status> {
     let mut outcome = require(agent, caller, level);
-    let Some(node) = agent.node() else {
+    let Some(member) = agent.member() else {
         return outcome;
     };
     if outcome.is_ok() && !caller.local && level == Level::Role(Admin) {
-        node.barrier()
+        member
+            .cluster
+            .barrier()
             .await
             .map_err(|error| error.with_context("confirm the caller's admin role"))?;
         outcome = require(agent, caller, level);
@@ -180,7 +183,7 @@ async fn check(agent: &Agent, caller: &Caller, call: &str, level: Level) -> Resu
             .address
             .map(|address| format!(" from {}", address.ip()))
             .unwrap_or_default();
-        node.monitoring.record(Event {
+        member.monitoring.record(Event {
             actor: actor(agent, caller),
             ..Event::new(
                 time::wall_ms(),

@@ -20,7 +20,7 @@ use crate::pki::kubeconfig;
 use crate::preflight;
 use crate::state::agent::Agent;
 use crate::state::features;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::status::{cluster_status, logs, workloads};
 use crate::vip::client::VipClient;
 use crate::vip::transfer;
@@ -38,9 +38,9 @@ impl AdminService {
         Self { agent }
     }
 
-    pub(super) fn node(&self, context: &str) -> Result<Arc<Node>, AgentError> {
+    pub(super) fn member(&self, context: &str) -> Result<Arc<Member>, AgentError> {
         self.agent.refuse_if_damaged(context)?;
-        self.agent.node().ok_or_else(|| {
+        self.agent.member().ok_or_else(|| {
             if let Some(removal) = self.agent.post_removal.known() {
                 let problem = removal.problem();
                 return AgentError::new(&problem.code, context, problem.text, problem.advice);
@@ -102,9 +102,9 @@ impl AdminService {
                 &cluster_status::of_damaged(&self.agent, &damage).await,
             );
         }
-        let node = self.node("show the status")?;
-        let json = cluster_status::json_of_cluster(&node).await?;
-        Ok(super::write_check::complete(&node, json).await)
+        let member = self.member("show the status")?;
+        let json = cluster_status::json_of_cluster(&member).await?;
+        Ok(super::write_check::complete(&member, json).await)
     }
 }
 
@@ -223,9 +223,13 @@ impl Admin for AdminService {
         request: Request<v1::ReadJournalRequest>,
     ) -> Result<Response<v1::ReadJournalResponse>, Status> {
         let context = "read the journal";
-        let node = self.node(context)?;
-        node.barrier().await.map_err(|r| r.with_context(context))?;
-        let operations = node.state().operations.clone();
+        let member = self.member(context)?;
+        member
+            .cluster
+            .barrier()
+            .await
+            .map_err(|r| r.with_context(context))?;
+        let operations = member.cluster.state().operations.clone();
         let entries: Vec<JournalEntry> = operations
             .into_iter()
             .rev()
@@ -250,13 +254,19 @@ impl Admin for AdminService {
         let context = "abort an operation";
         let actor = self.actor(&request);
         let operation = request.into_inner().operation;
-        let node = self.node(context)?;
-        node.barrier().await.map_err(|r| r.with_context(context))?;
-        let abort = khactl_plan::operation::abort(&node.state(), operation, &actor);
+        let member = self.member(context)?;
+        member
+            .cluster
+            .barrier()
+            .await
+            .map_err(|r| r.with_context(context))?;
+        let abort = khactl_plan::operation::abort(&member.cluster.state(), operation, &actor);
         if matches!(abort, Command::Upgrade(_)) {
-            upgrade::refuse_newer_kubelets(&node, context).await?;
+            upgrade::refuse_newer_kubelets(&member, context).await?;
         }
-        node.propose(&actor, abort)
+        member
+            .cluster
+            .propose(&actor, abort)
             .await
             .map_err(|r| r.with_context(context))?;
         Ok(Response::new(v1::AbortOperationResponse {}))
@@ -269,10 +279,16 @@ impl Admin for AdminService {
         let context = "pause or resume an operation";
         let actor = self.actor(&request);
         let v1::PauseOperationRequest { operation, paused } = request.into_inner();
-        let node = self.node(context)?;
-        node.barrier().await.map_err(|r| r.with_context(context))?;
+        let member = self.member(context)?;
+        member
+            .cluster
+            .barrier()
+            .await
+            .map_err(|r| r.with_context(context))?;
         let command = Command::PauseOperation { operation, paused };
-        node.propose(&actor, command)
+        member
+            .cluster
+            .propose(&actor, command)
             .await
             .map_err(|r| r.with_context(context))?;
         Ok(Response::new(v1::PauseOperationResponse {}))
@@ -285,11 +301,11 @@ impl Admin for AdminService {
         request: Request<v1::RestartRequest>,
     ) -> Result<Response<Self::RestartStream>, Status> {
         let actor = self.actor(&request);
-        let (caller, node) = (net::caller(&request), self.node(restart::CONTEXT)?);
+        let (caller, member) = (net::caller(&request), self.member(restart::CONTEXT)?);
         let request = request.into_inner();
         Ok(
             self.spawn_operation_for(&caller, "restart", |_, sender| async move {
-                restart::run(&node, &actor, &request, &sender).await
+                restart::run(&member, &actor, &request, &sender).await
             }),
         )
     }
@@ -299,9 +315,9 @@ impl Admin for AdminService {
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
         let actor = self.actor(&request);
-        let node = self.node(tokens::CREATE)?;
+        let member = self.member(tokens::CREATE)?;
         Ok(Response::new(
-            tokens::create(&node, &actor, request.into_inner()).await?,
+            tokens::create(&member, &actor, request.into_inner()).await?,
         ))
     }
 
@@ -309,8 +325,8 @@ impl Admin for AdminService {
         &self,
         _request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        let node = self.node("list the tokens")?;
-        Ok(Response::new(tokens::list(&node).await?))
+        let member = self.member("list the tokens")?;
+        Ok(Response::new(tokens::list(&member).await?))
     }
 
     async fn revoke_token(
@@ -318,8 +334,8 @@ impl Admin for AdminService {
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
         let actor = self.actor(&request);
-        let (node, id) = (self.node(tokens::REVOKE)?, request.into_inner().id);
-        tokens::revoke(&node, &actor, id).await?;
+        let (member, id) = (self.member(tokens::REVOKE)?, request.into_inner().id);
+        tokens::revoke(&member, &actor, id).await?;
         Ok(Response::new(v1::RevokeTokenResponse {}))
     }
 
@@ -328,9 +344,9 @@ impl Admin for AdminService {
         request: Request<v1::ApplyManifestsRequest>,
     ) -> Result<Response<v1::ChangeManifestsResponse>, Status> {
         let actor = self.actor(&request);
-        let node = self.node(manifests::APPLY)?;
+        let member = self.member(manifests::APPLY)?;
         Ok(Response::new(
-            manifests::apply(&node, &actor, request.into_inner()).await?,
+            manifests::apply(&member.cluster, &actor, request.into_inner()).await?,
         ))
     }
 
@@ -339,9 +355,9 @@ impl Admin for AdminService {
         request: Request<v1::DeleteManifestsRequest>,
     ) -> Result<Response<v1::ChangeManifestsResponse>, Status> {
         let actor = self.actor(&request);
-        let node = self.node(manifests::DELETE)?;
+        let member = self.member(manifests::DELETE)?;
         Ok(Response::new(
-            manifests::delete(&node, &actor, request.into_inner()).await?,
+            manifests::delete(&member.cluster, &actor, request.into_inner()).await?,
         ))
     }
 
@@ -349,9 +365,9 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListManifestsRequest>,
     ) -> Result<Response<v1::ListManifestsResponse>, Status> {
-        let node = self.node("list the manifests")?;
+        let member = self.member("list the manifests")?;
         let name = request.into_inner().name;
-        Ok(Response::new(workloads::list(&node, &name).await?))
+        Ok(Response::new(workloads::list(&member, &name).await?))
     }
 
     async fn status(
@@ -367,9 +383,9 @@ impl Admin for AdminService {
         request: Request<v1::KubeconfigRequest>,
     ) -> Result<Response<v1::KubeconfigResponse>, Status> {
         let actor = self.actor(&request);
-        let node = self.node(kubeconfig::CONTEXT)?;
+        let member = self.member(kubeconfig::CONTEXT)?;
         Ok(Response::new(kubeconfig::for_user(
-            &node,
+            &member.cluster,
             &actor,
             request.get_ref(),
         )?))
@@ -395,11 +411,11 @@ impl Admin for AdminService {
         request: Request<v1::TransferRequest>,
     ) -> Result<Response<v1::TransferResponse>, Status> {
         let actor = self.actor(&request);
-        let node = self.node("transfer the VIP")?;
+        let member = self.member("transfer the VIP")?;
         let host = request.into_inner().host;
         tracing::info!(actor, host, "a VIP transfer was requested");
-        super::monitoring::record_transfer(&node, actor, "the VIP", &host);
-        Ok(Response::new(transfer::vip(&node, &host).await?))
+        super::monitoring::record_transfer(&member.monitoring, actor, "the VIP", &host);
+        Ok(Response::new(transfer::vip(&member.cluster, &host).await?))
     }
 
     async fn transfer_leader(
@@ -407,19 +423,21 @@ impl Admin for AdminService {
         request: Request<v1::TransferRequest>,
     ) -> Result<Response<v1::TransferResponse>, Status> {
         let actor = self.actor(&request);
-        let node = self.node("transfer leadership")?;
+        let member = self.member("transfer leadership")?;
         let host = request.into_inner().host;
         tracing::info!(actor, host, "a leadership transfer was requested");
-        super::monitoring::record_transfer(&node, actor, "the leadership", &host);
-        Ok(Response::new(transfer::leader(&node, &host).await?))
+        super::monitoring::record_transfer(&member.monitoring, actor, "the leadership", &host);
+        Ok(Response::new(
+            transfer::leader(&member.cluster, &host).await?,
+        ))
     }
 
     async fn read_config(
         &self,
         _request: Request<v1::ReadConfigRequest>,
     ) -> Result<Response<v1::ReadConfigResponse>, Status> {
-        let node = self.node("show the spec")?;
-        Ok(Response::new(configure::read(&node).await?))
+        let member = self.member("show the spec")?;
+        Ok(Response::new(configure::read(&member.cluster).await?))
     }
 
     async fn apply_config(
@@ -427,10 +445,10 @@ impl Admin for AdminService {
         request: Request<v1::ApplyConfigRequest>,
     ) -> Result<Response<v1::ApplyConfigResponse>, Status> {
         let actor = self.actor(&request);
-        let node = self.node("change the cluster's spec")?;
+        let member = self.member("change the cluster's spec")?;
         let request = request.into_inner();
         Ok(Response::new(
-            configure::apply(&node, &actor, &request, &self.agent.digests).await?,
+            configure::apply(&member, &actor, &request, &self.agent.digests).await?,
         ))
     }
 
@@ -455,10 +473,10 @@ impl Admin for AdminService {
         request: Request<v1::UpgradeFeaturesRequest>,
     ) -> Result<Response<v1::UpgradeFeaturesResponse>, Status> {
         let actor = self.actor(&request);
-        let node = self.node("raise the cluster's feature level")?;
+        let member = self.member("raise the cluster's feature level")?;
         let dry_run = request.into_inner().dry_run;
         Ok(Response::new(
-            features::upgrade(&node, &actor, dry_run).await?,
+            features::upgrade(&member.cluster, &actor, dry_run).await?,
         ))
     }
 }

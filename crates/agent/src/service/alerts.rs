@@ -15,8 +15,8 @@ use std::time::Duration;
 use super::write_check;
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
+use crate::state::member::Member;
 use crate::state::monitoring::{ALERTS_FILE, save};
-use crate::state::node::Node;
 use crate::status::{cluster_status, overview};
 use crate::time;
 use receivers::Receivers;
@@ -24,11 +24,11 @@ use receivers::Receivers;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
+    let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
     agent.tasks.spawn("alerts", async move {
         tokio::select! {
-            () = Box::pin(run(&node)) => {}
+            () = Box::pin(run(&member)) => {}
             () = stopping => {}
         }
     });
@@ -42,77 +42,82 @@ enum Sender {
     LowerId,
 }
 
-async fn run(node: &Node) {
+async fn run(member: &Member) {
     let (mut spec, mut receivers) = (CurrentSpec::default(), Receivers::default());
-    node.monitoring
+    member
+        .monitoring
         .alerts
         .send_modify(|ledger| ledger.resume(time::wall_ms()));
-    let mut saved = node.monitoring.alerts.borrow().clone();
+    let mut saved = member.monitoring.alerts.borrow().clone();
     loop {
         time::pause(CHECK_INTERVAL).await;
-        let state = node.state();
+        let state = member.cluster.state();
         let Some(spec) = spec
             .of(&state)
-            .filter(|_| node.membership.removed().is_none())
+            .filter(|_| member.membership.removed().is_none())
         else {
             continue;
         };
-        let leading = node.raft_view().leading;
+        let leading = member.cluster.raft_view().leading;
         let sender = if leading {
             Sender::ThisHost
         } else {
-            follow_sender(node).await
+            follow_sender(member).await
         };
         if sender == Sender::Leader {
-            node.monitoring.problems.send_replace(Vec::new());
+            member.monitoring.problems.send_replace(Vec::new());
         } else {
             receivers.configure(&spec.alerts);
-            let status = status(node, leading, !receivers.ids().is_empty()).await;
-            node.monitoring
+            let status = status(member, leading, !receivers.ids().is_empty()).await;
+            member
+                .monitoring
                 .problems
                 .send_replace(status.problems.clone());
             if sender == Sender::ThisHost {
                 let now_ms = time::wall_ms();
 
-                node.monitoring.alerts.send_modify(|ledger| {
+                member.monitoring.alerts.send_modify(|ledger| {
                     let events = ledger.observe(
                         &status,
                         i64::from(spec.alerts.after_seconds) * 1_000,
                         now_ms,
                     );
                     for event in events {
-                        node.monitoring.record(event);
+                        member.monitoring.record(event);
                     }
                 });
-                let sent = receivers.deliver(node).await;
-                node.monitoring.alerts.send_modify(|ledger| {
+                let sent = receivers.deliver(member).await;
+                member.monitoring.alerts.send_modify(|ledger| {
                     ledger.prune(&receivers.ids());
                     ledger.unreported = !leading && (ledger.unreported || sent);
                 });
             }
         }
         if sender != Sender::ThisHost {
-            node.monitoring.undelivered.send_replace(Vec::new());
+            member.monitoring.undelivered.send_replace(Vec::new());
         }
-        let ledger = node.monitoring.alerts.borrow().clone();
+        let ledger = member.monitoring.alerts.borrow().clone();
         if ledger.differs_from(&saved) {
-            save(node.config.data(ALERTS_FILE), &ledger).await;
+            save(member.cluster.config.data(ALERTS_FILE), &ledger).await;
             saved = ledger;
         }
     }
 }
 
 /// Finds the sender, hands it what this host has sent, and copies its ledger.
-async fn follow_sender(node: &Node) -> Sender {
-    let state = node.state();
-    let (own_id, leader) = (node.member.host_id, node.raft_view().leader);
+async fn follow_sender(member: &Member) -> Sender {
+    let state = member.cluster.state();
+    let (own_id, leader) = (
+        member.cluster.record.host_id,
+        member.cluster.raft_view().leader,
+    );
     let mut candidates: Vec<&Host> = state
         .hosts
         .values()
         .filter(|host| host.id < own_id || (Some(host.id) == leader && host.id != own_id))
         .collect();
     candidates.sort_by_key(|host| (Some(host.id) != leader, host.id));
-    let firing = node.monitoring.alerts.borrow().firing();
+    let firing = member.monitoring.alerts.borrow().firing();
     for host in candidates {
         // The leader's ledger is the newest. Another host's may be from before its downtime.
         let update = if firing.unreported || Some(host.id) != leader {
@@ -124,7 +129,10 @@ async fn follow_sender(node: &Node) -> Sender {
         let request = v1::SyncAlertsRequest { json };
         match tokio::time::timeout(
             SYNC_TIMEOUT,
-            node.peer(host.agent_address()).sync_alerts(request),
+            member
+                .cluster
+                .peer(host.agent_address())
+                .sync_alerts(request),
         )
         .await
         {
@@ -132,7 +140,7 @@ async fn follow_sender(node: &Node) -> Sender {
                 let answer = answer.into_inner();
                 if let Ok(mut ledger) = serde_json::from_str::<Ledger>(&answer.json) {
                     ledger.unreported &= !answer.leading;
-                    node.monitoring.alerts.send_replace(ledger);
+                    member.monitoring.alerts.send_replace(ledger);
                 }
                 return if answer.leading {
                     Sender::Leader
@@ -151,12 +159,12 @@ async fn follow_sender(node: &Node) -> Sender {
 }
 
 /// The problems that `khactl status` would show. The trial write is made only for receivers.
-async fn status(node: &Node, leading: bool, tries_write: bool) -> ClusterStatus {
-    let mut status = cluster_status::local(node);
+async fn status(member: &Member, leading: bool, tries_write: bool) -> ClusterStatus {
+    let mut status = cluster_status::local(member);
     if leading {
         if tries_write && let Ok(json) = cluster_status::to_json(&status) {
             status =
-                serde_json::from_str(&write_check::complete(node, json).await).unwrap_or(status);
+                serde_json::from_str(&write_check::complete(member, json).await).unwrap_or(status);
         }
     } else if status.leader.take().is_some() {
         status.problems.push(overview::no_leader());

@@ -25,13 +25,13 @@ impl Backups for AdminService {
     ) -> Result<Response<Self::CreateStream>, Status> {
         let actor = self.actor(&request);
         access::check_backup(&self.agent, &net::caller(&request), request.get_ref()).await?;
-        let (node, request) = (self.node(create::CONTEXT)?, request.into_inner());
+        let (member, request) = (self.member(create::CONTEXT)?, request.into_inner());
         tracing::info!(actor, request.stream, request.unencrypted, recipients = ?request.recipients, "a backup was requested");
         let (sender, events) = mpsc::channel(EVENTS_QUEUED);
         let stopping = self.agent.tasks.stopping();
         self.agent.tasks.spawn("take a backup", async move {
             tokio::select! {
-                outcome = backup::create(&node, &request, &sender) => if let Err(error) = outcome {
+                outcome = backup::create(&member, &request, &sender) => if let Err(error) = outcome {
                     let _ = sender.send(Err(error.into())).await;
                 },
                 () = stopping => {}
@@ -44,7 +44,7 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::ListBackupsRequest>,
     ) -> Result<Response<v1::ListBackupsResponse>, Status> {
-        let listings = backup::list(&*self.node("list the backups")?).await?;
+        let listings = backup::list(&self.member("list the backups")?.cluster).await?;
         let json = serde_json::to_string(&listings)
             .map_err(|error| Status::internal(error.to_string()))?;
         let json = self.redacted_json(&request, json);
@@ -82,10 +82,10 @@ impl Backups for AdminService {
         request: Request<v1::DrillRequest>,
     ) -> Result<Response<Self::DrillStream>, Status> {
         let caller = net::caller(&request);
-        let (node, target) = (self.node(drill::CONTEXT)?, request.into_inner().target);
+        let (member, target) = (self.member(drill::CONTEXT)?, request.into_inner().target);
         Ok(
             self.spawn_operation_for(&caller, "drill", |agent: Arc<_>, sender| async move {
-                backup::drill(&agent, &node, &target, &sender).await
+                backup::drill(&agent, &member, &target, &sender).await
             }),
         )
     }
@@ -94,8 +94,8 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::DeleteHistoryRequest>,
     ) -> Result<Response<v1::DeleteHistoryResponse>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(histories::CONTEXT)?);
-        let lines = backup::delete_history(&node, request.get_ref()).await?;
+        let (actor, member) = (self.actor(&request), self.member(histories::CONTEXT)?);
+        let lines = backup::delete_history(&member.cluster, request.get_ref()).await?;
         tracing::info!(actor, ?lines, "a foreign backup history was deleted");
         Ok(Response::new(v1::DeleteHistoryResponse { lines }))
     }
@@ -104,8 +104,8 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::SetCredentialsRequest>,
     ) -> Result<Response<v1::SetCredentialsResponse>, Status> {
-        let (actor, node) = (self.actor(&request), self.node("store credentials")?);
-        backup::set_credentials(&node, &actor, request.get_ref()).await?;
+        let (actor, member) = (self.actor(&request), self.member("store credentials")?);
+        backup::set_credentials(&member.cluster, &actor, request.get_ref()).await?;
         Ok(Response::new(v1::SetCredentialsResponse {}))
     }
 }

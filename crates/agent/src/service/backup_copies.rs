@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::backup::backup_error;
 use crate::backup::targets::open_directory;
 use crate::error::AgentError;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 
 const CONTEXT: &str = "keep a copy of a backup";
 const CHUNKS_QUEUED: usize = 4;
@@ -21,12 +21,12 @@ const STALL: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
 pub(crate) struct BackupCopiesService {
-    node: Arc<Node>,
+    cluster: Arc<Cluster>,
 }
 
 impl BackupCopiesService {
-    pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self { node }
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
+        Self { cluster }
     }
 
     /// The directory of a target, if every one of `paths` is below this cluster's part of it.
@@ -35,19 +35,19 @@ impl BackupCopiesService {
         name: &str,
         paths: impl IntoIterator<Item = &'a String>,
     ) -> Result<Directory, Status> {
-        let own = format!("{}/", self.node.member.cluster_id);
+        let own = format!("{}/", self.cluster.record.cluster_id);
         if !paths.into_iter().all(|path| path.starts_with(&own)) {
             return Err(Status::invalid_argument(
                 "the path is not one of this cluster's backups",
             ));
         }
-        let spec = self.node.state().readable_spec();
+        let spec = self.cluster.state().readable_spec();
         match spec
             .as_ref()
             .and_then(|spec| spec.backup.as_ref()?.targets.get(name))
         {
             Some(TargetSpec::Directory(target)) if target.all_hosts => {
-                Ok(open_directory(&self.node, &target.directory, None))
+                Ok(open_directory(&self.cluster, &target.directory, None))
             }
             _ => {
                 let cause = format!("this host's spec has no target {name:?} on all hosts");
@@ -119,7 +119,7 @@ impl BackupCopies for BackupCopiesService {
         let directory = self.directory(&request.target, &request.paths)?;
         // A request without paths is a probe. Version 0.2.0 accepts it and does nothing.
         let deleted = if request.paths.is_empty() {
-            directory.probe(&self.node.member.cluster_id).await
+            directory.probe(&self.cluster.record.cluster_id).await
         } else {
             directory.delete(&request.paths).await
         };

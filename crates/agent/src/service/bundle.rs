@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use crate::bundle::RequiredBundle;
 use crate::error::AgentError;
 use crate::lifecycle::membership::require_member;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 
 const CONTEXT: &str = "send a bundle to another host";
 /// Well below the message size limit. A binary takes a few hundred chunks.
@@ -24,12 +24,12 @@ const CHUNK: usize = 256 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct BundleService {
-    node: Arc<Node>,
+    cluster: Arc<Cluster>,
 }
 
 impl BundleService {
-    pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self { node }
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
+        Self { cluster }
     }
 
     /// The first bundle that fits, with its manifest.
@@ -37,7 +37,7 @@ impl BundleService {
         &self,
         fits: impl Fn(&RequiredBundle, &[u8]) -> bool,
     ) -> Option<(RequiredBundle, Vec<u8>)> {
-        for wanted in RequiredBundle::all(&self.node.state()) {
+        for wanted in RequiredBundle::all(&self.cluster.state()) {
             let text = wanted.manifest().await.unwrap_or_default();
             if fits(&wanted, &text) {
                 return Some((wanted, text));
@@ -53,7 +53,7 @@ impl Bundle for BundleService {
         &self,
         request: Request<v1::DescribeBundleRequest>,
     ) -> Result<Response<v1::DescribeBundleResponse>, Status> {
-        require_member(&self.node, &request)?;
+        require_member(&self.cluster, &request)?;
         let directory = request.into_inner().directory;
         let found = self
             .find(|wanted, _| directory.is_empty() || wanted.directory == Path::new(&directory))
@@ -70,7 +70,7 @@ impl Bundle for BundleService {
         &self,
         request: Request<v1::PullProgramRequest>,
     ) -> Result<Response<Self::PullStream>, Status> {
-        let caller = require_member(&self.node, &request)?;
+        let caller = require_member(&self.cluster, &request)?;
         let request = request.into_inner();
         let found = self
             .find(|_, text| digest::of_bytes(text) == request.digest)

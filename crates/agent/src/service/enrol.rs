@@ -17,7 +17,8 @@ use crate::error::AgentError;
 use crate::net;
 use crate::pki::issue;
 use crate::preflight::argument_files::JoinCheck;
-use crate::state::node::Node;
+use crate::state::member::Member;
+use crate::state::member_record::MemberRecord;
 use crate::time;
 
 const CONTEXT: &str = "admit a host";
@@ -26,12 +27,12 @@ const CLOCK_SKEW_MAX_MS: u64 = 2_000;
 
 #[derive(Debug)]
 pub(crate) struct EnrolService {
-    node: Arc<Node>,
+    member: Arc<Member>,
 }
 
 impl EnrolService {
-    pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self { node }
+    pub(crate) fn new(member: Arc<Member>) -> Self {
+        Self { member }
     }
 
     async fn decide(&self, request: &v1::AdmitRequest) -> Result<v1::AdmitResponse, AgentError> {
@@ -53,7 +54,7 @@ impl EnrolService {
             ));
         }
         // The token comes first: without it a caller learns nothing else.
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         let token_valid = state.tokens.get(&request.token_id).is_some_and(|token| {
             JoinToken::verify_secret(&request.token_secret, &token.secret_hash)
         });
@@ -123,9 +124,10 @@ impl EnrolService {
         }
         if request.rehearse {
             let role = dry_run.hosts[&request.host_name].role;
-            let files = JoinCheck::prepare(&self.node, &state, &request.host_name, role).await;
+            let files =
+                JoinCheck::prepare(&self.member.cluster, &state, &request.host_name, role).await;
             return Ok(v1::AdmitResponse {
-                cluster_name: self.node.member.cluster_name.clone(),
+                cluster_name: self.member.cluster.record.cluster_name.clone(),
                 spec_yaml: state.spec_yaml().unwrap_or_default().to_owned(),
                 bundle_arch: bundle::own_arch(&state).await,
                 files_json: serde_json::to_string(&files).expect("it has text keys alone"),
@@ -134,19 +136,21 @@ impl EnrolService {
         }
         let actor = format!("host:{}", request.host_name);
         let host_id = self
-            .node
+            .member
+            .cluster
             .propose(&actor, Command::AdmitHost(command))
             .await
             .map_err(|r| r.with_context(CONTEXT))?;
         // An earlier host of this name may have left a join in the journal.
         let is_new = !state.hosts.contains_key(&request.host_name);
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         if is_new
             || state
                 .operation_of(OperationKind::Join, &request.host_name)
                 .is_none()
         {
-            self.node
+            self.member
+                .cluster
                 .propose(
                     &actor,
                     Command::StartOperation {
@@ -158,23 +162,23 @@ impl EnrolService {
         }
         let certificate_pem = issue::sign(
             &state,
-            &self.node.sealing(),
+            &self.member.cluster.sealing(),
             &request.host_name,
             khactl_pki::CertKind::Agent.name(),
             &request.csr_pem,
         )?;
-        self.node.cluster_changed.notify_one();
-        let cluster = state
+        self.member.wakeups.leader.notify_one();
+        let identity = state
             .cluster
             .clone()
-            .unwrap_or_else(|| unreachable_cluster(&self.node));
+            .unwrap_or_else(|| unreachable_cluster(&self.member.cluster.record));
         Ok(v1::AdmitResponse {
-            cluster_id: cluster.id,
-            cluster_name: cluster.name,
+            cluster_id: identity.id,
+            cluster_name: identity.name,
             host_id,
             certificate_pem,
             authority_pem: state.trusted_pem(Key::Agents).unwrap_or_default(),
-            sealing_key: self.node.sealing().all().concat().into(),
+            sealing_key: self.member.cluster.sealing().all().concat().into(),
             members: state
                 .hosts
                 .values()
@@ -209,10 +213,10 @@ pub(super) fn refuse_in_rehearsal(context: &str, state: &ClusterState) -> Result
 }
 
 /// A fallback from the member record. It is unreachable in practice, because a state without a cluster admits no host.
-fn unreachable_cluster(node: &Node) -> khactl_model::state::Cluster {
+fn unreachable_cluster(record: &MemberRecord) -> khactl_model::state::Cluster {
     khactl_model::state::Cluster {
-        id: node.member.cluster_id.clone(),
-        name: node.member.cluster_name.clone(),
+        id: record.cluster_id.clone(),
+        name: record.cluster_name.clone(),
         created_at_ms: 0,
     }
 }
@@ -225,10 +229,10 @@ impl Enrol for EnrolService {
     ) -> Result<Response<v1::AdmitResponse>, Status> {
         // Forward at most once, to avoid a loop between two agents that each consider the other the leader.
         let forwarded = matches!(net::identity(&request), net::Identity::Host { .. });
-        if let Some(leader) = self.node.leader_address()
+        if let Some(leader) = self.member.cluster.leader_address()
             && !forwarded
         {
-            let mut client = EnrolClient::new(self.node.peers.channel(leader));
+            let mut client = EnrolClient::new(self.member.cluster.peers.channel(leader));
             return client
                 .admit(time::within(Duration::from_secs(30), request.into_inner()))
                 .await;

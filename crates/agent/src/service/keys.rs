@@ -15,9 +15,9 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::RotateRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
+        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
         Ok(self.spawn_operation("rotate", |agent, sender| async move {
-            rotate::run(&agent, &node, &actor, request.get_ref(), &sender).await
+            rotate::run(&agent, &member, &actor, request.get_ref(), &sender).await
         }))
     }
 
@@ -27,9 +27,9 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::ResumeRotationRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
+        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
         Ok(self.spawn_operation("resume", |_, sender| async move {
-            rotate::resume(&node, &actor, request.get_ref().drop, &sender).await
+            rotate::resume(&member, &actor, request.get_ref().drop, &sender).await
         }))
     }
 
@@ -39,11 +39,11 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
+        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
         Ok(self.spawn_operation_for(
             &crate::net::caller(&request),
             "renew",
-            |_, sender| async move { rotate::renew(&node, &actor, &sender).await },
+            |_, sender| async move { rotate::renew(&member, &actor, &sender).await },
         ))
     }
 
@@ -52,7 +52,7 @@ impl Keys for AdminService {
         _request: Request<v1::EncryptionRequest>,
     ) -> Result<Response<v1::EncryptionResponse>, Status> {
         Ok(Response::new(
-            encryption::describe(&*self.node(encryption::CONTEXT)?).await?,
+            encryption::describe(&self.member(encryption::CONTEXT)?.cluster).await?,
         ))
     }
 }

@@ -12,10 +12,10 @@ use crate::operation::maintenance;
 impl AdminService {
     fn maintain(&self, caller: &Caller, work: Work) -> Result<Response<ProgressStream>, Status> {
         let (context, kind, _) = maintenance::describe(&work);
-        let (actor, node) = (access::actor(&self.agent, caller), self.node(context)?);
+        let (actor, member) = (access::actor(&self.agent, caller), self.member(context)?);
         Ok(
             self.spawn_operation_for(caller, kind.as_str(), |_, sender| async move {
-                maintenance::run(&node, &actor, &work, &sender).await
+                maintenance::run(&member, &actor, &work, &sender).await
             }),
         )
     }
@@ -49,7 +49,7 @@ impl Maintenance for AdminService {
         request: Request<v1::DisarmRequest>,
     ) -> Result<Response<v1::DisarmResponse>, Status> {
         let actor = self.actor(&request);
-        maintenance::disarm(&*self.node(maintenance::DISARMING)?).await?;
+        maintenance::disarm(&self.member(maintenance::DISARMING)?.cluster).await?;
         tracing::info!(actor, "etcd's alarms were disarmed");
         Ok(Response::new(v1::DisarmResponse {}))
     }

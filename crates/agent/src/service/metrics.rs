@@ -24,8 +24,8 @@ use super::access::{self, Level};
 use crate::net::{Caller, LiveCertificate, LoopbackListener, NetError, TlsListener};
 use crate::pki::clients::{self, Client};
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::current_spec::CurrentSpec;
-use crate::state::node::Node;
 use crate::status::metrics;
 use crate::time;
 use crate::vip::client::VipClient;
@@ -71,11 +71,11 @@ impl Endpoint {
             .into()
     }
 
-    fn spec(&self, node: &Node) -> Option<Arc<ValidSpec>> {
+    fn spec(&self, cluster: &Cluster) -> Option<Arc<ValidSpec>> {
         self.spec
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .of(&node.state())
+            .of(&cluster.state())
     }
 }
 
@@ -105,44 +105,53 @@ async fn admit(State(endpoint): State<Arc<Endpoint>>, request: Request, next: Ne
 }
 
 async fn own(State(endpoint): State<Arc<Endpoint>>) -> Response {
-    let node = endpoint.agent.node();
-    let spec = node.as_ref().and_then(|node| endpoint.spec(node));
+    let member = endpoint.agent.member();
+    let spec = member
+        .as_ref()
+        .and_then(|member| endpoint.spec(&member.cluster));
     let khavip = endpoint.khavip.raw_status().await;
-    match metrics::render(node.as_deref(), spec.as_deref(), khavip.as_ref()) {
+    match metrics::render(member.as_deref(), spec.as_deref(), khavip.as_ref()) {
         Ok(text) => (TEXT_FORMAT, text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
 }
 
 async fn ready(State(endpoint): State<Arc<Endpoint>>) -> (StatusCode, String) {
-    match metrics::unready(endpoint.agent.node().as_deref()) {
+    match metrics::unready(endpoint.agent.member().as_deref()) {
         None => (StatusCode::OK, "ok\n".to_owned()),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     }
 }
 
 async fn component(State(endpoint): State<Arc<Endpoint>>, Path(name): Path<String>) -> Response {
-    let node = endpoint
+    let member = endpoint
         .agent
-        .node()
-        .filter(|node| node.state().runs_etcd());
+        .member()
+        .filter(|member| member.cluster.state().runs_etcd());
     let target = ComponentName::parse(&name).and_then(|name| match name {
         ComponentName::Etcd => Some((name, ETCD_PORT)),
         ComponentName::KubeControllerManager => Some((name, 10257)),
         ComponentName::KubeScheduler => Some((name, 10259)),
         _ => None,
     });
-    let (Some(node), Some((name, default_port))) = (node, target) else {
+    let (Some(member), Some((name, default_port))) = (member, target) else {
         return (StatusCode::NOT_FOUND, "only etcd, kube-controller-manager and kube-scheduler of a managed cluster are served here\n").into_response();
     };
-    let port = endpoint.spec(&node).and_then(|spec| {
+    let port = endpoint.spec(&member.cluster).and_then(|spec| {
         spec.control_plane
             .extra_args(name)?
             .get("secure-port")?
             .parse()
             .ok()
     });
-    let issue = || clients::issue(&node, CaName::Kubernetes, &SCRAPER, "scrape a component");
+    let issue = || {
+        clients::issue(
+            &member.cluster,
+            CaName::Kubernetes,
+            &SCRAPER,
+            "scrape a component",
+        )
+    };
     let scraped = match (name != ComponentName::Etcd).then(issue).transpose() {
         Ok(identity) => {
             scrape(
@@ -217,21 +226,21 @@ pub(crate) fn serve_loopback(agent: &Arc<Agent>) {
 }
 
 /// Serves the host's own address while `spec.metrics.remote` is set.
-pub(crate) fn serve_remote(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>) {
-    let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
+pub(crate) fn serve_remote(agent: &Arc<Agent>, cluster: &Arc<Cluster>, live: Arc<LiveCertificate>) {
+    let (tasks, agent, cluster) = (&agent.tasks, Arc::clone(agent), Arc::clone(cluster));
     tasks.spawn("serve metrics remotely", async move {
-        let address = SocketAddr::new(node.member.address, PORT);
+        let address = SocketAddr::new(cluster.record.address, PORT);
         let serve = async {
             loop {
-                await_remote(&node, true).await;
+                await_remote(&cluster, true).await;
                 let listener = tokio::select! {
                     listener = bind(&agent, address.ip(), || TlsListener::bind(address, &live)) => listener,
-                    () = await_remote(&node, false) => {
+                    () = await_remote(&cluster, false) => {
                         clear_fault(&agent, address.ip());
                         continue;
                     }
                 };
-                if let Err(error) = listener.with_http1().serve(Endpoint::routes(&agent, true), await_remote(&node, false)).await {
+                if let Err(error) = listener.with_http1().serve(Endpoint::routes(&agent, true), await_remote(&cluster, false)).await {
                     tracing::error!(error = %chain(&error), "serving the metrics failed");
                     time::pause(RETRY_INTERVAL).await;
                 }
@@ -244,10 +253,10 @@ pub(crate) fn serve_remote(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveC
     });
 }
 
-async fn await_remote(node: &Node, wanted: bool) {
-    let (mut applied, mut spec) = (node.raft.applied(), CurrentSpec::default());
+async fn await_remote(cluster: &Cluster, wanted: bool) {
+    let (mut applied, mut spec) = (cluster.raft.applied(), CurrentSpec::default());
     while spec
-        .of(&node.state())
+        .of(&cluster.state())
         .is_some_and(|spec| spec.metrics.remote)
         != wanted
     {

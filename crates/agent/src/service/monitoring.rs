@@ -4,7 +4,7 @@ use futures::StreamExt;
 use khactl_errors::codes;
 use khactl_model::event::{self, Event};
 use khactl_model::state::UserRole;
-use khactl_proto::v1::{self, monitoring_server::Monitoring};
+use khactl_proto::v1::{self, monitoring_server};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
@@ -14,7 +14,7 @@ use crate::error::AgentError;
 use crate::net::Caller;
 use crate::operation::ProgressSender;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::monitoring::Monitoring;
 use crate::status::logs::{self, LogStream};
 use crate::status::{events, support};
 use crate::time;
@@ -23,12 +23,13 @@ use crate::time;
 const LINE_BYTES_MAX: usize = 1 << 20;
 
 #[tonic::async_trait]
-impl Monitoring for AdminService {
+impl monitoring_server::Monitoring for AdminService {
     async fn events(
         &self,
         request: Request<v1::EventsRequest>,
     ) -> Result<Response<v1::EventsResponse>, Status> {
-        let history = events::of_cluster(&*self.node("list the events")?, request.get_ref()).await;
+        let history =
+            events::of_cluster(&*self.member("list the events")?, request.get_ref()).await;
         let json = self.redacted_json(&request, events::to_json(&history));
         Ok(Response::new(v1::EventsResponse { json }))
     }
@@ -84,8 +85,8 @@ impl AdminService {
         if request.host.is_empty() || request.host == self.agent.config.host_name {
             return logs::read(&self.agent.config, &request).await;
         }
-        let node = self.node(context)?;
-        let Some(host) = node.state().hosts.get(&request.host).cloned() else {
+        let member = self.member(context)?;
+        let Some(host) = member.cluster.state().hosts.get(&request.host).cloned() else {
             return Err(AgentError::new(
                 codes::HOST_NOT_FOUND,
                 context,
@@ -94,7 +95,11 @@ impl AdminService {
             ));
         };
         request.host.clear();
-        let stream = node.peer(host.agent_address()).logs(request).await;
+        let stream = member
+            .cluster
+            .peer(host.agent_address())
+            .logs(request)
+            .await;
         Ok(Box::pin(
             stream
                 .map_err(|status| AgentError::from_status(context, &status))?
@@ -129,14 +134,14 @@ pub(super) fn guard_log(agent: &Arc<Agent>, caller: Caller, stream: LogStream) -
 }
 
 /// Records an event that names the user who requested the transfer.
-pub(super) fn record_transfer(node: &Node, actor: String, what: &str, host: &str) {
+pub(super) fn record_transfer(monitoring: &Monitoring, actor: String, what: &str, host: &str) {
     let to = if host.is_empty() {
         "another host"
     } else {
         host
     };
     let message = format!("a transfer of {what} to {to} was requested");
-    node.monitoring.record(Event {
+    monitoring.record(Event {
         actor,
         ..Event::new(time::wall_ms(), "", event::CHANGE, message)
     });

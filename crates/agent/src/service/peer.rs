@@ -20,8 +20,9 @@ use crate::operation::{maintenance, remove, restart};
 use crate::pki::issue;
 use crate::preflight;
 use crate::preflight::{argument_files, rollout, vip_change};
+use crate::state::cluster::raft_error;
 use crate::state::features;
-use crate::state::node::{Node, raft_error};
+use crate::state::member::Member;
 use crate::status::{cluster_status, events, logs, support, workloads};
 use crate::time;
 use crate::vip::client::VipClient;
@@ -29,26 +30,26 @@ use crate::vip::transfer;
 
 #[derive(Debug)]
 pub(crate) struct PeerService {
-    node: Arc<Node>,
+    member: Arc<Member>,
     khavip: VipClient,
 }
 
 impl PeerService {
-    pub(crate) fn new(node: Arc<Node>) -> Self {
-        let khavip = VipClient::new(&node.config.vip_socket());
-        Self { node, khavip }
+    pub(crate) fn new(member: Arc<Member>) -> Self {
+        let khavip = VipClient::new(&member.cluster.config.vip_socket());
+        Self { member, khavip }
     }
 
     /// Authenticates the caller by its certificate, and returns its host name.
     fn caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        let name = require_member(&self.node, request)?;
+        let name = require_member(&self.member.cluster, request)?;
         let key_pin = net::caller(request).key_pin;
         // Compare the key too, because a removed host's name may have been reused by a later join.
-        let known = self.node.machine.read(|machine| {
+        let known = self.member.cluster.replica.read(|machine| {
             let host = machine.state().hosts.get(&name);
             host.map(|host| Some(&host.key_pin) == key_pin.as_ref())
         });
-        if known.unwrap_or(name == self.node.member.host_name) {
+        if known.unwrap_or(name == self.member.cluster.record.host_name) {
             Ok(name)
         } else {
             Err(AgentError::new(
@@ -73,16 +74,17 @@ impl Peer for PeerService {
         let mut entry = entry::decode(&request.into_inner().entry).map_err(|error| {
             AgentError::new(codes::ENTRY_UNDECODABLE, context, error, "upgrade khad")
         })?;
-        features::check(&self.node, context, &entry.command).await?;
-        rollout::check_forwarded(&self.node, &caller, &entry.command)?;
+        features::check(&self.member.cluster, context, &entry.command).await?;
+        rollout::check_forwarded(&self.member.cluster, &caller, &entry.command)?;
         entry.actor = actor_of(&caller, entry.actor);
         entry.at_ms = time::wall_ms();
         let answer = self
-            .node
+            .member
+            .cluster
             .raft
             .propose(entry::encode(&entry))
             .await
-            .map_err(|error| self.node.not_proposed(context, &error))?;
+            .map_err(|error| self.member.cluster.not_proposed(context, &error))?;
         Ok(Response::new(v1::ProposeResponse {
             answer: answer.into(),
         }))
@@ -94,7 +96,8 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::BarrierResponse>, Status> {
         self.caller(&request)?;
         let index = self
-            .node
+            .member
+            .cluster
             .raft
             .linearizable()
             .await
@@ -109,7 +112,7 @@ impl Peer for PeerService {
         let caller = self.caller(&request)?;
         let report: HostReport = serde_json::from_str(&request.into_inner().json)
             .map_err(|error| Status::invalid_argument(format!("the report: {error}")))?;
-        let own = self.node.machine.read(|machine| {
+        let own = self.member.cluster.replica.read(|machine| {
             machine
                 .state()
                 .hosts
@@ -123,13 +126,13 @@ impl Peer for PeerService {
             )));
         }
         let now_ms = time::boot_ms();
-        self.node.fences.reported(&report, now_ms);
-        let unready = self.node.record_report(report, now_ms);
+        self.member.fences.reported(&report, now_ms);
+        let unready = self.member.record_report(report, now_ms);
         Ok(Response::new(v1::ReportResponse {
-            fences: self.node.fences.to_json(now_ms),
+            fences: self.member.fences.to_json(now_ms),
             unready: unready.into_iter().collect(),
-            backup_host: self.node.choose_backup_host(now_ms).unwrap_or(0),
-            shipped_until_ms: self.node.shipped_until_ms().unwrap_or(0),
+            backup_host: self.member.cluster.choose_backup_host(now_ms).unwrap_or(0),
+            shipped_until_ms: self.member.shipped_until_ms().unwrap_or(0),
         }))
     }
 
@@ -139,10 +142,10 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::SignResponse>, Status> {
         let caller = self.caller(&request)?;
         let request = request.into_inner();
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         let certificate_pem = issue::sign(
             &state,
-            &self.node.sealing(),
+            &self.member.cluster.sealing(),
             &caller,
             &request.leaf,
             &request.csr_pem,
@@ -162,7 +165,7 @@ impl Peer for PeerService {
             force: request.force,
             leaves: request.leaves,
         };
-        let operation = remove::begin(&self.node, &actor, &ask).await?;
+        let operation = remove::begin(&self.member, &actor, &ask).await?;
         Ok(Response::new(v1::RemoveResponse { operation }))
     }
 
@@ -174,7 +177,7 @@ impl Peer for PeerService {
         let request = request.into_inner();
         let actor = actor_of(&caller, request.actor);
         let operation =
-            restart::begin(&self.node, &actor, &request.restart.unwrap_or_default()).await?;
+            restart::begin(&self.member, &actor, &request.restart.unwrap_or_default()).await?;
         Ok(Response::new(v1::BeginRestartResponse { operation }))
     }
 
@@ -185,7 +188,7 @@ impl Peer for PeerService {
         let caller = self.caller(&request)?;
         let v1::BeginMaintenanceRequest { actor, work } = request.into_inner();
         let work = work.ok_or_else(|| Status::unimplemented("unknown maintenance action"))?;
-        let operation = maintenance::begin(&self.node, &actor_of(&caller, actor), &work).await?;
+        let operation = maintenance::begin(&self.member, &actor_of(&caller, actor), &work).await?;
         Ok(Response::new(v1::BeginMaintenanceResponse { operation }))
     }
 
@@ -195,8 +198,8 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::QuarantineResponse>, Status> {
         let caller = self.caller(&request)?;
         let cause = &request.get_ref().cause;
-        let evicted = maintenance::handle_quarantine_report(&self.node, &caller, cause).await;
-        let leader = self.node.leader_address();
+        let evicted = maintenance::handle_quarantine_report(&self.member, &caller, cause).await;
+        let leader = self.member.cluster.leader_address();
         let leader = leader
             .map(|address| address.to_string())
             .unwrap_or_default();
@@ -209,7 +212,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::StatusResponse>, Status> {
         self.caller(&request)?;
         Ok(Response::new(v1::StatusResponse {
-            json: cluster_status::local_json(&self.node).await?,
+            json: cluster_status::local_json(&self.member).await?,
         }))
     }
 
@@ -220,7 +223,7 @@ impl Peer for PeerService {
         self.caller(&request)?;
         let name = request.into_inner().name;
         Ok(Response::new(
-            workloads::list_here(&self.node, &name).await?,
+            workloads::list_here(&self.member, &name).await?,
         ))
     }
 
@@ -231,7 +234,7 @@ impl Peer for PeerService {
         request: Request<v1::LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
         self.caller(&request)?;
-        let stream = logs::read(&self.node.config, &request.into_inner()).await?;
+        let stream = logs::read(&self.member.cluster.config, &request.into_inner()).await?;
         Ok(Response::new(stream))
     }
 
@@ -240,7 +243,7 @@ impl Peer for PeerService {
         request: Request<v1::VipViewRequest>,
     ) -> Result<Response<v1::VipViewResponse>, Status> {
         self.caller(&request)?;
-        let view = transfer::own_view(&self.node).await;
+        let view = transfer::own_view(&self.member.cluster.config).await;
         let json = view.and_then(|view| serde_json::to_string(&view).ok());
         Ok(Response::new(v1::VipViewResponse {
             json: json.unwrap_or_default(),
@@ -252,7 +255,7 @@ impl Peer for PeerService {
         request: Request<v1::TryPathsRequest>,
     ) -> Result<Response<v1::TryPathsResponse>, Status> {
         self.caller(&request)?;
-        let paths = preflight::paths_from(&self.node).await;
+        let paths = preflight::paths_from(&self.member).await;
         let json = serde_json::to_string(&paths)
             .map_err(|error| Status::internal(format!("the paths: {error}")))?;
         Ok(Response::new(v1::TryPathsResponse { json }))
@@ -276,7 +279,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::CheckVipsResponse>, Status> {
         self.caller(&request)?;
         let faults = match ClusterSpec::parse_stored(&request.into_inner().spec_yaml) {
-            Ok(next) => vip_change::faults_here(&self.node, &next),
+            Ok(next) => vip_change::faults_here(&self.member.cluster, &next),
             Err(_) => vec!["its khad cannot read the spec".to_owned()],
         };
         Ok(Response::new(v1::CheckVipsResponse { faults }))
@@ -303,7 +306,7 @@ impl Peer for PeerService {
         let name = self.caller(&request)?;
         // An attacker with the agents' CA key can claim any name, but lacks the private key of any current host.
         let key_pin = net::caller(&request).key_pin;
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         if state
             .hosts
             .get(&name)
@@ -313,7 +316,7 @@ impl Peer for PeerService {
                 "the sealing keys can be fetched only with a member's own key",
             ));
         }
-        let keys = self.node.sealing().all().concat().into();
+        let keys = self.member.cluster.sealing().all().concat().into();
         Ok(Response::new(v1::SealingKeysResponse { keys }))
     }
 
@@ -324,7 +327,8 @@ impl Peer for PeerService {
         let caller = self.caller(&request)?;
         let list = request.into_inner();
         if self
-            .node
+            .member
+            .cluster
             .state()
             .hosts
             .get(&caller)
@@ -345,7 +349,7 @@ impl Peer for PeerService {
         request: Request<v1::EventsRequest>,
     ) -> Result<Response<v1::EventsResponse>, Status> {
         self.caller(&request)?;
-        let json = events::to_json(&events::local(&self.node, request.get_ref()));
+        let json = events::to_json(&events::local(&self.member.monitoring, request.get_ref()));
         Ok(Response::new(v1::EventsResponse { json }))
     }
 
@@ -354,9 +358,12 @@ impl Peer for PeerService {
         request: Request<v1::SupportFilesRequest>,
     ) -> Result<Response<v1::SupportFilesResponse>, Status> {
         self.caller(&request)?;
-        let redactor = self.node.monitoring.redactor(&self.node.state());
+        let redactor = self
+            .member
+            .monitoring
+            .redactor(&self.member.cluster.state());
         Ok(Response::new(
-            support::of_host(&self.node.config, redactor).await,
+            support::of_host(&self.member.cluster.config, redactor).await,
         ))
     }
 
@@ -367,12 +374,12 @@ impl Peer for PeerService {
         self.caller(&request)?;
         let sent = serde_json::from_str(&request.get_ref().json)
             .map_err(|error| Status::invalid_argument(format!("invalid alerts: {error}")))?;
-        let alerts = &self.node.monitoring.alerts;
+        let alerts = &self.member.monitoring.alerts;
         alerts.send_modify(|ledger| ledger.adopt(sent));
         let json = serde_json::to_string(&*alerts.borrow()).expect("it has only text keys");
         Ok(Response::new(v1::SyncAlertsResponse {
             json,
-            leading: self.node.raft_view().leading,
+            leading: self.member.cluster.raft_view().leading,
         }))
     }
 
@@ -384,7 +391,7 @@ impl Peer for PeerService {
         let parsed = request.into_inner().address.parse();
         let announced =
             parsed.map_err(|error| Status::invalid_argument(format!("the address: {error}")))?;
-        address::accept(&self.node, &caller, announced).await?;
+        address::accept(&self.member.cluster, &caller, announced).await?;
         Ok(Response::new(v1::AnnounceAddressResponse {}))
     }
 
@@ -395,7 +402,7 @@ impl Peer for PeerService {
         let caller = self.caller(&request)?;
         let successor_id = request.into_inner().successor_id;
         tracing::info!(caller, successor_id, "a VIP transfer was requested");
-        let held = transfer::own_hand_over(&self.node, successor_id).await?;
+        let held = transfer::own_hand_over(&self.member.cluster.config, successor_id).await?;
         Ok(Response::new(v1::HandOverVipResponse { held }))
     }
 
@@ -407,7 +414,7 @@ impl Peer for PeerService {
         let host = request.into_inner().host;
         tracing::info!(caller, host, "a leadership transfer was requested");
         Ok(Response::new(
-            transfer::leader_here(&self.node, &host).await?,
+            transfer::leader_here(&self.member.cluster, &host).await?,
         ))
     }
 }

@@ -9,7 +9,8 @@ use khactl_proto::v1;
 use crate::error::AgentError;
 use crate::operation::worker_token;
 use crate::pki::issue;
-use crate::state::node::Node;
+use crate::state::member::Member;
+use crate::state::member_record::MemberRecord;
 use crate::time;
 
 pub(super) const CREATE: &str = "create a token";
@@ -20,11 +21,11 @@ const TTL_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
 const USES_MAX: u32 = 16;
 
 pub(super) async fn create(
-    node: &Node,
+    member: &Member,
     actor: &str,
     request: v1::CreateTokenRequest,
 ) -> Result<v1::CreateTokenResponse, AgentError> {
-    super::enrol::refuse_in_rehearsal(CREATE, &node.state())?;
+    super::enrol::refuse_in_rehearsal(CREATE, &member.cluster.state())?;
     if request.ttl_ms == 0 || request.ttl_ms > TTL_MAX_MS {
         return Err(AgentError::new(
             codes::TOKEN_TTL_INVALID,
@@ -34,7 +35,7 @@ pub(super) async fn create(
         ));
     }
     if request.role == worker_token::ROLE {
-        return worker_token::create(node, actor, &request).await;
+        return worker_token::create(member, actor, &request).await;
     }
     let role = if request.role.is_empty() {
         Some(Role::ControlPlane)
@@ -57,35 +58,37 @@ pub(super) async fn create(
             format!("set `--uses` to between 1 and {USES_MAX}"),
         ));
     }
-    let state = node.state();
+    let state = member.cluster.state();
     let token = JoinToken::new(&issue::entropy()?, issue::agent_pin(&state)?);
     let expires_at_ms =
         time::wall_ms().saturating_add(i64::try_from(request.ttl_ms).unwrap_or(i64::MAX));
-    node.propose(
-        actor,
-        Command::AddToken(AddToken {
-            id: token.id().to_owned(),
-            secret_hash: token.secret_hash().to_vec(),
-            role,
-            host_name: (!request.host_name.is_empty()).then_some(request.host_name),
-            expires_at_ms,
-            uses: request.uses,
-        }),
-    )
-    .await
-    .map_err(|r| r.with_context(CREATE))?;
+    member
+        .cluster
+        .propose(
+            actor,
+            Command::AddToken(AddToken {
+                id: token.id().to_owned(),
+                secret_hash: token.secret_hash().to_vec(),
+                role,
+                host_name: (!request.host_name.is_empty()).then_some(request.host_name),
+                expires_at_ms,
+                uses: request.uses,
+            }),
+        )
+        .await
+        .map_err(|r| r.with_context(CREATE))?;
     Ok(v1::CreateTokenResponse {
         id: token.id().to_owned(),
         token: token.text().to_string(),
-        join_command: join_command(node, &token),
+        join_command: join_command(&member.cluster.record, &token),
         warnings: Vec::new(),
         expires_at_ms,
     })
 }
 
-pub(super) async fn list(node: &Node) -> Result<v1::ListTokensResponse, AgentError> {
-    node.barrier().await?;
-    let state = node.state();
+pub(super) async fn list(member: &Member) -> Result<v1::ListTokensResponse, AgentError> {
+    member.cluster.barrier().await?;
+    let state = member.cluster.state();
     let tokens = state
         .tokens
         .values()
@@ -105,21 +108,23 @@ pub(super) async fn list(node: &Node) -> Result<v1::ListTokensResponse, AgentErr
         tokens,
         warnings: Vec::new(),
     };
-    worker_token::add_to_list(node, &mut list).await;
+    worker_token::add_to_list(member, &mut list).await;
     Ok(list)
 }
 
-pub(super) async fn revoke(node: &Node, actor: &str, id: String) -> Result<(), AgentError> {
-    if !worker_token::revoke(node, actor, &id).await? {
-        node.propose(actor, Command::DropToken { id })
+pub(super) async fn revoke(member: &Member, actor: &str, id: String) -> Result<(), AgentError> {
+    if !worker_token::revoke(member, actor, &id).await? {
+        member
+            .cluster
+            .propose(actor, Command::DropToken { id })
             .await
             .map_err(|r| r.with_context(REVOKE))?;
     }
     Ok(())
 }
 
-fn join_command(node: &Node, token: &JoinToken) -> String {
-    let agent = std::net::SocketAddr::new(node.member.address, khactl_model::AGENT_PORT);
+fn join_command(record: &MemberRecord, token: &JoinToken) -> String {
+    let agent = std::net::SocketAddr::new(record.address, khactl_model::AGENT_PORT);
     let quote = if agent.is_ipv6() { "'" } else { "" };
     format!(
         "khactl join {quote}{agent}{quote} --token {}",

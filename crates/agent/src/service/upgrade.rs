@@ -12,7 +12,7 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<v1::UpgradePlanResponse>, Status> {
-        let plan = upgrade::plan(&self.agent, &*self.node(CONTEXT)?, request.get_ref()).await?;
+        let plan = upgrade::plan(&self.agent, &*self.member(CONTEXT)?, request.get_ref()).await?;
         let json = serde_json::to_string(&plan).expect("a plan has text keys alone");
         Ok(Response::new(v1::UpgradePlanResponse { json }))
     }
@@ -23,11 +23,11 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
+        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
         Ok(self.spawn_operation("apply", |agent, sender| async move {
             Box::pin(upgrade::apply(
                 &agent,
-                &node,
+                &member,
                 &actor,
                 request.get_ref(),
                 &sender,
@@ -42,9 +42,9 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::RollBackUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
+        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
         Ok(self.spawn_operation("roll_back", |_, sender| async move {
-            upgrade::roll_back(&node, &actor, &sender).await
+            upgrade::roll_back(&member, &actor, &sender).await
         }))
     }
 
@@ -54,9 +54,9 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
+        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
         Ok(self.spawn_operation("finalize", |_, sender| async move {
-            upgrade::finalize(&node, &actor, &sender).await
+            upgrade::finalize(&member, &actor, &sender).await
         }))
     }
 }

@@ -50,7 +50,7 @@ impl Users for AdminService {
         &self,
         request: Request<v1::AddUserRequest>,
     ) -> Result<Response<v1::AddUserResponse>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(ADD)?);
+        let (actor, member) = (self.actor(&request), self.member(ADD)?);
         let (role, life) = validate(request.get_ref())?;
         let name = request.into_inner().name;
         let client = Client {
@@ -58,7 +58,7 @@ impl Users for AdminService {
             group: Some(Identity::organization(role)),
             life,
         };
-        let issued = clients::issue(&node, CaName::Agents, &client, ADD)?;
+        let issued = clients::issue(&member.cluster, CaName::Agents, &client, ADD)?;
         let expires_at_ms = issued.facts.not_after_s * 1_000;
         let user = User {
             name,
@@ -66,16 +66,22 @@ impl Users for AdminService {
             key_pin: issued.facts.pin.to_hex(),
             expires_at_ms,
         };
-        node.propose(&actor, Command::AddUser(user))
+        member
+            .cluster
+            .propose(&actor, Command::AddUser(user))
             .await
             .map_err(|error| error.with_context(ADD))?;
         // Catch up so that the identity works on this host immediately. Ignore errors: the user is stored, so the identity must be
         // returned.
-        let _behind = node.barrier().await;
+        let _behind = member.cluster.barrier().await;
         let identity_pem = format!(
             "{}{}",
             *issued.pem(),
-            node.state().trusted_pem(Key::Agents).unwrap_or_default()
+            member
+                .cluster
+                .state()
+                .trusted_pem(Key::Agents)
+                .unwrap_or_default()
         );
         Ok(Response::new(v1::AddUserResponse {
             identity_pem,
@@ -88,12 +94,15 @@ impl Users for AdminService {
         _request: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersResponse>, Status> {
         let context = "list the users";
-        let node = self.node(context)?;
-        node.barrier()
+        let member = self.member(context)?;
+        member
+            .cluster
+            .barrier()
             .await
             .map_err(|error| error.with_context(context))?;
-        let json = serde_json::to_string(&node.state().users.values().collect::<Vec<_>>())
-            .expect("it has only text keys");
+        let json =
+            serde_json::to_string(&member.cluster.state().users.values().collect::<Vec<_>>())
+                .expect("it has only text keys");
         Ok(Response::new(v1::ListUsersResponse { json }))
     }
 
@@ -102,13 +111,15 @@ impl Users for AdminService {
         request: Request<v1::RevokeUserRequest>,
     ) -> Result<Response<v1::RevokeUserResponse>, Status> {
         let context = "revoke a user";
-        let (actor, node) = (self.actor(&request), self.node(context)?);
+        let (actor, member) = (self.actor(&request), self.member(context)?);
         let mut name = request.into_inner().name;
         name.truncate(name.floor_char_boundary(NAME_BYTES_MAX + 1));
-        node.propose(&actor, Command::RevokeUser { name })
+        member
+            .cluster
+            .propose(&actor, Command::RevokeUser { name })
             .await
             .map_err(|error| error.with_context(context))?;
-        let _behind = node.barrier().await;
+        let _behind = member.cluster.barrier().await;
         Ok(Response::new(v1::RevokeUserResponse {}))
     }
 }

@@ -7,16 +7,16 @@ use serde_json::Value;
 use std::time::Duration;
 
 use crate::pki::api_client::api;
-use crate::state::node::Node;
+use crate::state::member::Member;
 
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// While a host is not ready the status has a problem anyway, and must not wait for an API server that hangs.
 const TIMEOUT_IF_UNHEALTHY: Duration = Duration::from_millis(200);
 
 /// The status, with a problem if the API does not accept a write.
-pub(super) async fn complete(node: &Node, json: String) -> String {
+pub(super) async fn complete(member: &Member, json: String) -> String {
     let parsed = serde_json::from_str::<Value>(&json).ok();
-    let Some(mut status) = parsed.filter(|_| node.state().runs_etcd()) else {
+    let Some(mut status) = parsed.filter(|_| member.cluster.state().runs_etcd()) else {
         return json;
     };
     let mut hosts = status["hosts"].as_array().into_iter().flatten();
@@ -27,7 +27,7 @@ pub(super) async fn complete(node: &Node, json: String) -> String {
     }) && status["problems"]
         .as_array()
         .is_some_and(|problems| !problems.is_empty());
-    let Ok(api) = api(node).await else {
+    let Ok(api) = api(member).await else {
         return json;
     };
     let write = async {

@@ -18,12 +18,15 @@ use crate::config::Config;
 use crate::error::AgentError;
 use crate::state::local_store::LocalStore;
 use crate::state::member::Member;
-use crate::state::node::Node;
+use crate::state::member_record::MemberRecord;
 use crate::state::removal::PostRemoval;
 use crate::tasks::Tasks;
 
 /// A request for the daemon to start as the given member, with the channel for the result.
-pub(crate) type StartRequest = (Member, oneshot::Sender<Result<Arc<Node>, AgentError>>);
+pub(crate) type StartRequest = (
+    MemberRecord,
+    oneshot::Sender<Result<Arc<Member>, AgentError>>,
+);
 
 /// The agent of this host.
 #[derive(Debug)]
@@ -50,7 +53,7 @@ pub struct Agent {
     pub operation: Mutex<()>,
     /// The addresses on which the metrics cannot be served.
     pub metrics_faults: watch::Sender<BTreeMap<IpAddr, Problem>>,
-    node: watch::Sender<Option<Arc<Node>>>,
+    member: watch::Sender<Option<Arc<Member>>>,
     start: mpsc::Sender<StartRequest>,
 }
 
@@ -75,19 +78,19 @@ impl Agent {
             shutting_down: AtomicBool::new(false),
             operation: Mutex::default(),
             metrics_faults: watch::Sender::default(),
-            node: watch::channel(None).0,
+            member: watch::channel(None).0,
             start,
         })
     }
 
     /// The running member, if this host is one.
-    pub fn node(&self) -> Option<Arc<Node>> {
-        self.node.borrow().clone()
+    pub fn member(&self) -> Option<Arc<Member>> {
+        self.member.borrow().clone()
     }
 
     /// Called by the daemon once it has started the member.
-    pub fn set_node(&self, node: &Arc<Node>) {
-        self.node.send_replace(Some(Arc::clone(node)));
+    pub fn set_member(&self, member: &Arc<Member>) {
+        self.member.send_replace(Some(Arc::clone(member)));
         self.damage.send_replace(None);
     }
 
@@ -104,10 +107,10 @@ impl Agent {
     ///
     /// # Errors
     /// The store, the certificate or the port cannot be used, or khad is shutting down.
-    pub async fn start_member(&self, member: Member) -> Result<Arc<Node>, AgentError> {
+    pub async fn start_member(&self, record: MemberRecord) -> Result<Arc<Member>, AgentError> {
         let (answer, answered) = oneshot::channel();
         // If sending fails, the reply sender is dropped, which is handled below.
-        let _ = self.start.send((member, answer)).await;
+        let _ = self.start.send((record, answer)).await;
         answered.await.unwrap_or_else(|_| {
             Err(AgentError::new(
                 codes::AGENT_CANNOT_LISTEN,

@@ -8,8 +8,9 @@ use khactl_plan::cluster::agreement::{self, Comparison, Hash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::config::Config;
 use crate::state::etcd_client;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,25 +22,30 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// How long a command waits for a comparison before the leader validates it.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
-struct Member {
+struct EtcdMember {
     host_id: u64,
     client: EtcdClient,
     status: EtcdStatus,
 }
 
-/// Compares the members that answer, and publishes the result in the node's etcd view.
-pub(crate) async fn compare(node: &Node) -> Comparison {
-    let state = node.state();
+/// Compares the members that answer, and publishes the result in the etcd view.
+pub(crate) async fn compare(member: &Member) -> Comparison {
+    let state = member.cluster.state();
     let voters = agreement::voters(&state);
-    let logged = agreement::startup_hashes(&state, &node.reports().aged(time::boot_ms()));
+    let logged = agreement::startup_hashes(&state, &member.cluster.reports().aged(time::boot_ms()));
     let mut found = Comparison {
         voters: agreement::generations(&state),
         ..Comparison::default()
     };
     for attempt in 1..=ATTEMPTS {
-        let members = join_all(voters.iter().map(|host| member(node, host))).await;
+        let members = join_all(
+            voters
+                .iter()
+                .map(|host| etcd_member(&member.cluster.config, host)),
+        )
+        .await;
         let members: Vec<_> = members.into_iter().flatten().collect();
-        let errors = members.iter().flat_map(|member| &member.status.errors);
+        let errors = members.iter().flat_map(|etcd| &etcd.status.errors);
         let mut alarms = errors.filter_map(|error| EtcdAlarm::parse(error));
         found.alarm = alarms.any(|alarm| alarm.kind == CORRUPT);
         if voters.len() < 2 {
@@ -58,25 +64,24 @@ pub(crate) async fn compare(node: &Node) -> Comparison {
         time::pause(RETRY_AFTER).await;
     }
     found.at_ms = time::boot_ms();
-    node.etcd_view.send_modify(|view| {
+    member.views.etcd.send_modify(|view| {
         view.comparison = Some(found.clone().after(view.comparison.as_ref()));
     });
-    node.cluster_changed.notify_one();
+    member.wakeups.leader.notify_one();
     found
 }
 
 /// Compares them unless that takes too long. Only for a decision that waits, or is refused, without a comparison.
-pub(crate) async fn compare_briefly(node: &Node) {
-    let _ = tokio::time::timeout(COMMAND_TIMEOUT, compare(node)).await;
+pub(crate) async fn compare_briefly(member: &Member) {
+    let _ = tokio::time::timeout(COMMAND_TIMEOUT, compare(member)).await;
 }
 
-async fn member(node: &Node, host: &Host) -> Option<Member> {
+async fn etcd_member(config: &Config, host: &Host) -> Option<EtcdMember> {
     let endpoint = [host.etcd_client_url()];
     let context = "compare etcd's members";
-    let client =
-        etcd_client::connect_within(&node.config, &endpoint, context, HASH_TIMEOUT).ok()?;
+    let client = etcd_client::connect_within(config, &endpoint, context, HASH_TIMEOUT).ok()?;
     let status = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await;
-    Some(Member {
+    Some(EtcdMember {
         host_id: host.id,
         status: status.ok()?.ok()?,
         client,
@@ -86,7 +91,7 @@ async fn member(node: &Node, host: &Host) -> Option<Member> {
 /// Compares at the revision that a member logged when it failed to start, so that its hash counts too. `None` if the running
 /// members have compacted their history since.
 async fn with_logged(
-    members: &[Member],
+    members: &[EtcdMember],
     logged: &BTreeMap<u64, Hash>,
 ) -> Option<BTreeMap<u64, u32>> {
     let (host_id, (revision, ..)) = logged.first_key_value()?;
@@ -97,7 +102,7 @@ async fn with_logged(
 }
 
 /// Compares at the newest revision that all have reached. If that member lags behind the others' compaction, it is left out.
-async fn of_running(members: &[Member]) -> BTreeMap<u64, u32> {
+async fn of_running(members: &[EtcdMember]) -> BTreeMap<u64, u32> {
     let revisions: BTreeSet<_> = members.iter().map(|m| m.status.revision).collect();
     let mut best = BTreeMap::new();
     for (left_out, revision) in revisions.into_iter().enumerate() {
@@ -112,7 +117,7 @@ async fn of_running(members: &[Member]) -> BTreeMap<u64, u32> {
     best
 }
 
-async fn hashes_at(members: &[Member], revision: i64) -> BTreeMap<u64, Hash> {
+async fn hashes_at(members: &[EtcdMember], revision: i64) -> BTreeMap<u64, Hash> {
     let hashes = members.iter().map(|member| async move {
         let hash = match member.client.hash(revision).await {
             // Some releases refuse to hash at the compacted revision, unless it is asked for as the current one.

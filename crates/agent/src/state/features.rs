@@ -10,9 +10,9 @@ use khactl_plan::spec::features::{
 use khactl_proto::v1;
 
 use crate::error::AgentError;
+use crate::state::cluster::Cluster;
 use crate::state::leader_status;
 use crate::state::new_leader::wait_for_reports;
-use crate::state::node::Node;
 use crate::time;
 
 const RAISE: &str = "raise the cluster's feature level";
@@ -22,10 +22,14 @@ const RAISE: &str = "raise the cluster's feature level";
 ///
 /// # Errors
 /// The command needs a higher level than the cluster has, or raises the level above what a host supports.
-pub(crate) async fn check(node: &Node, context: &str, command: &Command) -> Result<(), AgentError> {
+pub(crate) async fn check(
+    cluster: &Cluster,
+    context: &str,
+    command: &Command,
+) -> Result<(), AgentError> {
     match command {
-        Command::RaiseFeatureLevel { level, .. } => check_hosts(node, *level).await,
-        command => require(node, context, requirement(command)).await,
+        Command::RaiseFeatureLevel { level, .. } => check_hosts(cluster, *level).await,
+        command => require(cluster, context, requirement(command)).await,
     }
 }
 
@@ -34,11 +38,11 @@ pub(crate) async fn check(node: &Node, context: &str, command: &Command) -> Resu
 /// # Errors
 /// The feature, the hosts to upgrade and the command to run.
 pub(crate) async fn require(
-    node: &Node,
+    cluster: &Cluster,
     context: &str,
     requirement: Option<Requirement>,
 ) -> Result<(), AgentError> {
-    let present = node.state().feature_level;
+    let present = cluster.state().feature_level;
     let Some(Requirement { level, feature }) = requirement.filter(|needs| needs.level > present)
     else {
         return Ok(());
@@ -47,15 +51,15 @@ pub(crate) async fn require(
         codes::FEATURE_LEVEL_TOO_LOW,
         context,
         format!("{feature} requires feature level {level}, and the cluster is at level {present}"),
-        steps_to(&host_levels(node).await, level),
+        steps_to(&host_levels(cluster).await, level),
     ))
 }
 
-async fn check_hosts(node: &Node, level: u32) -> Result<(), AgentError> {
-    if node.state().feature_level >= level {
+async fn check_hosts(cluster: &Cluster, level: u32) -> Result<(), AgentError> {
+    if cluster.state().feature_level >= level {
         return Ok(());
     }
-    let status = host_levels(node).await;
+    let status = host_levels(cluster).await;
     let below = hosts_below(&status, level);
     if below.is_empty() {
         return Ok(());
@@ -75,13 +79,13 @@ async fn check_hosts(node: &Node, level: u32) -> Result<(), AgentError> {
 }
 
 /// A status with at least the hosts' versions and levels: the leader's, or one made of the reports that this host has.
-async fn host_levels(node: &Node) -> ClusterStatus {
-    wait_for_reports(node).await;
-    if let Some(status) = leader_status::read(node).await {
+async fn host_levels(cluster: &Cluster) -> ClusterStatus {
+    wait_for_reports(cluster).await;
+    if let Some(status) = leader_status::read(cluster).await {
         return status;
     }
-    let reports = node.reports().aged(time::boot_ms());
-    let state = node.state();
+    let reports = cluster.reports().aged(time::boot_ms());
+    let state = cluster.state();
     let hosts = state.hosts.values().map(|host| {
         let fresh = reports
             .get(&host.id)
@@ -106,16 +110,16 @@ async fn host_levels(node: &Node) -> ClusterStatus {
 /// # Errors
 /// No quorum, or a host is older or does not report.
 pub(crate) async fn upgrade(
-    node: &Node,
+    cluster: &Cluster,
     actor: &str,
     dry_run: bool,
 ) -> Result<v1::UpgradeFeaturesResponse, AgentError> {
-    node.barrier().await.map_err(|r| r.with_context(RAISE))?;
-    let previous_level = node.state().feature_level;
+    cluster.barrier().await.map_err(|r| r.with_context(RAISE))?;
+    let previous_level = cluster.state().feature_level;
     if dry_run {
-        check_hosts(node, SUPPORTED_LEVEL).await?;
+        check_hosts(cluster, SUPPORTED_LEVEL).await?;
     } else if previous_level < SUPPORTED_LEVEL {
-        raise(node, actor).await?;
+        raise(cluster, actor).await?;
     }
     Ok(v1::UpgradeFeaturesResponse {
         previous_level,
@@ -127,11 +131,11 @@ pub(crate) async fn upgrade(
 ///
 /// # Errors
 /// As [`upgrade`].
-pub(crate) async fn raise(node: &Node, actor: &str) -> Result<(), AgentError> {
+pub(crate) async fn raise(cluster: &Cluster, actor: &str) -> Result<(), AgentError> {
     let command = Command::RaiseFeatureLevel {
         level: SUPPORTED_LEVEL,
-        host_ids: node.state().hosts.values().map(|host| host.id).collect(),
+        host_ids: cluster.state().hosts.values().map(|host| host.id).collect(),
     };
-    let raised = node.propose(actor, command).await;
+    let raised = cluster.propose(actor, command).await;
     raised.map(drop).map_err(|r| r.with_context(RAISE))
 }

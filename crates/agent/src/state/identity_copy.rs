@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use zeroize::Zeroizing;
 
-use crate::state::member::Contact;
+use crate::state::member_record::Contact;
 
 /// The copied files below the data directory, with their modes.
 pub(super) const FILES: [(&str, u32); 6] = [

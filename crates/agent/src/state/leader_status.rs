@@ -5,19 +5,19 @@ use khactl_plan::spec::features::{SUPPORTED_LEVEL, advisories};
 use khactl_proto::v1;
 use std::time::Duration;
 
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The leader's status; `None` if this host leads, or no leader answers.
-pub(crate) async fn read(node: &Node) -> Option<ClusterStatus> {
-    serde_json::from_str(&json(node).await?).ok()
+pub(crate) async fn read(cluster: &Cluster) -> Option<ClusterStatus> {
+    serde_json::from_str(&json(cluster).await?).ok()
 }
 
 /// Like `read`, but as raw JSON, which preserves the fields that only a newer leader knows.
-pub(crate) async fn json(node: &Node) -> Option<String> {
-    let mut leader = node.peer(node.leader_address()?);
+pub(crate) async fn json(cluster: &Cluster) -> Option<String> {
+    let mut leader = cluster.peer(cluster.leader_address()?);
     let request = time::within(LEADER_TIMEOUT, v1::StatusRequest {});
     let answer = leader.status(request).await.inspect_err(|error| {
         tracing::debug!(%error, "the leader did not respond; using this host's view");

@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::error::AgentError;
 use crate::net::TlsFiles;
 use crate::state::identity_copy::{FILES, IdentityCopy};
-use crate::state::member::{Contact, Member};
+use crate::state::member_record::{Contact, MemberRecord};
 use crate::state::removal::RemovalRecord;
 use khactl_pki::SealingKey;
 
@@ -90,7 +90,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub async fn member(&self) -> Result<Option<Member>, AgentError> {
+    pub async fn member_record(&self) -> Result<Option<MemberRecord>, AgentError> {
         let context = "read this host's membership";
         let path = self.at("state/member.json");
         let Some(bytes) = files::read(&path, BYTES_MAX)
@@ -119,8 +119,8 @@ impl LocalStore {
     ///
     /// # Errors
     /// A file system operation fails.
-    pub async fn save_member(&self, member: &Member) -> Result<(), AgentError> {
-        let text = serde_json::to_vec_pretty(member).expect("a member has no foreign types");
+    pub async fn save_member_record(&self, record: &MemberRecord) -> Result<(), AgentError> {
+        let text = serde_json::to_vec_pretty(record).expect("a member has no foreign types");
         self.write("state/member.json", text, 0o600).await
     }
 

@@ -10,7 +10,8 @@ use khactl_pki::{NONCE_BYTES, SealingKey};
 use khactl_proto::v1::ChangeManifestsResponse;
 
 use crate::error::AgentError;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member_record::MemberRecord;
 
 const CONTEXT: &str = "store manifests";
 
@@ -19,21 +20,21 @@ const CONTEXT: &str = "store manifests";
 /// # Errors
 /// A limit is exceeded, another set declares one of the objects, or there is no quorum.
 pub(crate) async fn store(
-    node: &Node,
+    cluster: &Cluster,
     actor: &str,
     name: &str,
     package: Package,
     prune_protected: bool,
     nonce: [u8; NONCE_BYTES],
 ) -> Result<ChangeManifestsResponse, AgentError> {
-    let present = node.state().manifests.sets.get(name).cloned();
+    let present = cluster.state().manifests.sets.get(name).cloned();
     let unchanged = match &present {
         None => package.objects.is_empty(),
         Some(set) => {
             (set.retired.is_empty() || set.prune_protected == prune_protected)
                 && set.objects == package.objects
                 && (set.objects.is_empty()
-                    || open(node, name, set).is_ok_and(|old| old == package.bytes))
+                    || open(cluster, name, set).is_ok_and(|old| old == package.bytes))
         }
     };
     if unchanged {
@@ -43,13 +44,13 @@ pub(crate) async fn store(
         });
     }
     let set = ManifestSet {
-        payload: seal(node, name, nonce, &package.bytes)?.as_str().into(),
+        payload: seal(cluster, name, nonce, &package.bytes)?.as_str().into(),
         objects: package.objects,
         prune_protected,
         ..ManifestSet::default()
     };
     Ok(ChangeManifestsResponse {
-        revision: store_sealed(node, actor, name, &set).await?,
+        revision: store_sealed(cluster, actor, name, &set).await?,
         changed: true,
     })
 }
@@ -60,12 +61,12 @@ pub(crate) async fn store(
 /// # Errors
 /// As [`store`].
 pub(crate) async fn store_sealed(
-    node: &Node,
+    cluster: &Cluster,
     actor: &str,
     name: &str,
     set: &ManifestSet,
 ) -> Result<u64, AgentError> {
-    activate(node, actor, name, set, 0).await
+    activate(cluster, actor, name, set, 0).await
 }
 
 /// Reseals a set with the active sealing key if another key sealed it, and returns whether it did so. `nonce` must be random.
@@ -73,35 +74,36 @@ pub(crate) async fn store_sealed(
 /// # Errors
 /// The set has changed meanwhile, or there is no quorum.
 pub(crate) async fn reseal(
-    node: &Node,
+    cluster: &Cluster,
     actor: &str,
     name: &str,
     set: &ManifestSet,
     nonce: [u8; NONCE_BYTES],
 ) -> Result<bool, AgentError> {
-    let active = SealingKey::new(*node.sealing().bytes());
-    if open_with(&active, node, name, set).is_ok() {
+    let active = SealingKey::new(*cluster.sealing().bytes());
+    if open_with(&active, &cluster.record, name, set).is_ok() {
         return Ok(false);
     }
-    let bytes = open(node, name, set)
+    let bytes = open(cluster, name, set)
         .map_err(|why| AgentError::new(codes::PKI_ERROR, CONTEXT, why, "apply the set again"))?;
     let resealed = ManifestSet {
-        payload: seal(node, name, nonce, &bytes)?.as_str().into(),
+        payload: seal(cluster, name, nonce, &bytes)?.as_str().into(),
         ..set.clone()
     };
-    activate(node, actor, name, &resealed, set.revision).await?;
+    activate(cluster, actor, name, &resealed, set.revision).await?;
     Ok(true)
 }
 
 fn seal(
-    node: &Node,
+    cluster: &Cluster,
     name: &str,
     nonce: [u8; NONCE_BYTES],
     bytes: &[u8],
 ) -> Result<String, AgentError> {
-    let sealed = node
-        .sealing()
-        .seal(&node.member.cluster_id, &sealed_name(name), nonce, bytes);
+    let sealed =
+        cluster
+            .sealing()
+            .seal(&cluster.record.cluster_id, &sealed_name(name), nonce, bytes);
     let sealed = sealed.map_err(|error| {
         AgentError::new(
             codes::PKI_ERROR,
@@ -114,14 +116,14 @@ fn seal(
 }
 
 async fn activate(
-    node: &Node,
+    cluster: &Cluster,
     actor: &str,
     name: &str,
     set: &ManifestSet,
     based_on: u64,
 ) -> Result<u64, AgentError> {
     let propose = async |command| {
-        let proposed = node.propose(actor, Command::Manifests(command)).await;
+        let proposed = cluster.propose(actor, Command::Manifests(command)).await;
         proposed.map_err(|error| error.with_context(CONTEXT))
     };
     let mut rest = set.payload.as_str();
@@ -156,20 +158,20 @@ async fn activate(
 ///
 /// # Errors
 /// Why the payload cannot be unsealed.
-pub(crate) fn open(node: &Node, name: &str, set: &ManifestSet) -> Result<Vec<u8>, String> {
-    open_with(&node.sealing(), node, name, set)
+pub(crate) fn open(cluster: &Cluster, name: &str, set: &ManifestSet) -> Result<Vec<u8>, String> {
+    open_with(&cluster.sealing(), &cluster.record, name, set)
 }
 
 fn open_with(
     sealing: &SealingKey,
-    node: &Node,
+    record: &MemberRecord,
     name: &str,
     set: &ManifestSet,
 ) -> Result<Vec<u8>, String> {
     let sealed = STANDARD
         .decode(set.payload.as_str())
         .map_err(|error| error.to_string())?;
-    let opened = sealing.unseal(&node.member.cluster_id, &sealed_name(name), &sealed);
+    let opened = sealing.unseal(&record.cluster_id, &sealed_name(name), &sealed);
     Ok(std::mem::take(&mut *opened.map_err(|error| chain(&error))?))
 }
 

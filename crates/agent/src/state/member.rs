@@ -1,65 +1,80 @@
-//! This host's membership record, a small file that is written once and read at every start.
+//! A running member, divided by subject. A function that needs only one part takes that part.
 
-use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, SocketAddr};
+use khactl_model::facts::HostReport;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-/// This host's membership, `state/member.json`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+use crate::state::backup::BackupView;
+use crate::state::cluster::Cluster;
+use crate::state::fences::Fences;
+use crate::state::identities::Identities;
+use crate::state::monitoring::Monitoring;
+use crate::state::removal::MembershipStatus;
+use crate::state::unready::Unready;
+use crate::state::views::Views;
+use crate::state::wakeups::Wakeups;
+use crate::state::workloads::Workloads;
+
+/// The in-memory state of an agent whose host belongs to a cluster.
+#[derive(Debug)]
 pub struct Member {
-    /// 32 hexadecimal digits.
-    pub cluster_id: String,
-    pub cluster_name: String,
-    pub host_id: u64,
-    /// This host's name when it became a member.
-    pub host_name: String,
-    /// This host's own address.
-    pub address: IpAddr,
-    /// The Raft timing from the spec at the time this host became a member.
-    pub raft: RaftTiming,
-    /// Members to contact until the Raft log has reached this host.
-    pub contacts: Vec<Contact>,
+    /// Raft, the replicated state and the other agents.
+    pub cluster: Arc<Cluster>,
+    /// The latest observations of the loops.
+    pub views: Views,
+    pub wakeups: Wakeups,
+    /// The fencing state that the hosts have reported.
+    pub fences: Fences,
+    /// The hosts whose API server fails its readiness probe, according to the leader.
+    pub unready: Unready,
+    /// The Lease holder identities of the local processes.
+    pub identities: Identities,
+    /// The Kubernetes API client, and the latest observations made with it.
+    pub workloads: Workloads,
+    /// Whether this host is still a member of the cluster.
+    pub membership: MembershipStatus,
+    pub backup: BackupView,
+    /// Events, alerts and problems.
+    pub monitoring: Monitoring,
 }
 
 impl Member {
-    /// Whether this host bootstrapped its cluster, and therefore has no contacts.
-    pub fn is_bootstrap_host(&self) -> bool {
-        self.host_id == 1 && self.contacts.is_empty()
-    }
-}
-
-/// Raft timing in milliseconds.
-#[expect(
-    clippy::struct_field_names,
-    reason = "the names are keys of `member.json`"
-)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct RaftTiming {
-    /// The leader's heartbeat interval.
-    pub heartbeat_ms: u64,
-    /// The minimum election timeout.
-    pub election_min_ms: u64,
-    /// The maximum election timeout, which is also Raft's leader lease.
-    pub election_max_ms: u64,
-}
-
-/// Another member.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Contact {
-    pub id: u64,
-    pub name: String,
-    /// Where its agent listens.
-    pub address: SocketAddr,
-}
-
-impl RaftTiming {
-    pub fn of(spec: &khactl_model::spec::ClusterSpec) -> Self {
+    pub fn new(cluster: Cluster) -> Self {
         Self {
-            heartbeat_ms: spec.raft.heartbeat_ms.into(),
-            election_min_ms: spec.raft.election_timeout_ms[0].into(),
-            election_max_ms: spec.raft.election_timeout_ms[1].into(),
+            monitoring: Monitoring::load(&cluster.config),
+            cluster: Arc::new(cluster),
+            views: Views::default(),
+            wakeups: Wakeups::default(),
+            fences: Fences::default(),
+            unready: Unready::default(),
+            identities: Identities::default(),
+            workloads: Workloads::default(),
+            membership: MembershipStatus::default(),
+            backup: BackupView::default(),
+        }
+    }
+
+    /// On the leader, records a report received at boot time `now_ms`. Returns the hosts whose API servers must get no new connections.
+    pub fn record_report(&self, report: HostReport, now_ms: u64) -> BTreeSet<u64> {
+        let mut reports = self.cluster.reports_of_this_term(now_ms);
+        if reports.insert(report, now_ms) {
+            self.wakeups.leader.notify_one();
+        }
+        reports.unready(now_ms)
+    }
+
+    /// The time up to which changes have reached a backup target. The leader collects it from the reports and distributes it.
+    pub fn shipped_until_ms(&self) -> Option<i64> {
+        self.cluster
+            .reports()
+            .shipped_until_ms()
+            .max(self.backup.shipped_until_ms())
+    }
+
+    /// Records the leader's set of hosts with an unready API server, which is current as of boot time `as_of_ms` or later.
+    pub fn learn_unready(&self, hosts: BTreeSet<u64>, as_of_ms: u64) {
+        if self.unready.learn(hosts, as_of_ms) {
+            self.wakeups.vip.notify_one();
         }
     }
 }

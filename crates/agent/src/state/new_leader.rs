@@ -2,32 +2,35 @@
 
 use std::time::Duration;
 
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::time;
 
 /// Hosts report every second, so a new leader has a report from every live host after this time.
 pub(crate) const COLLECT_MS: u64 = 2_000;
 
 /// Waits until every live host has had time to report to a new leader, which would otherwise consider them dead.
-pub(crate) async fn wait_for_reports(node: &Node) {
+pub(crate) async fn wait_for_reports(cluster: &Cluster) {
     let collected = || {
         let now_ms = time::boot_ms();
-        let since_ms = node.reports_of_this_term(now_ms).leading_since_ms();
+        let since_ms = cluster.reports_of_this_term(now_ms).leading_since_ms();
         since_ms.is_none_or(|since_ms| now_ms >= since_ms + COLLECT_MS)
     };
-    while node.raft.is_leader() && !collected() {
+    while cluster.raft.is_leader() && !collected() {
         time::pause(Duration::from_millis(100)).await;
     }
 }
 
 /// Delays a new leader's status until it is complete. It does not wait for a host that khavip finds silent too.
-pub(crate) async fn await_first_reports(node: &Node) {
+pub(crate) async fn await_first_reports(member: &Member) {
     let is_collecting = || {
-        let (state, now_ms) = (node.state(), time::boot_ms());
-        let silent = node.silent_hosts.borrow().clone();
+        let (state, now_ms) = (member.cluster.state(), time::boot_ms());
+        let silent = member.views.silent_hosts.borrow().clone();
         let hosts = state.hosts.values().map(|host| host.id);
-        let live = hosts.filter(|id| *id != node.member.host_id && !silent.contains(id));
-        node.reports_of_this_term(now_ms)
+        let live = hosts.filter(|id| *id != member.cluster.record.host_id && !silent.contains(id));
+        member
+            .cluster
+            .reports_of_this_term(now_ms)
             .is_collecting(live, now_ms)
     };
     while is_collecting() {

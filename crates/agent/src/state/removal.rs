@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::error::AgentError;
 use crate::net;
-use crate::state::member::Member;
+use crate::state::member_record::MemberRecord;
 
 /// Advice on adding a removed host again.
 pub(crate) const REJOIN_ADVICE: &str = "to add the host again, run `khactl reset` on it, then join it with a new token. If a recovery or a restore removed it, it may \
@@ -88,11 +88,11 @@ struct State {
 
 impl RemovalRecord {
     /// `why` is the removal message from a peer.
-    pub fn of(member: &Member, why: &str) -> Self {
+    pub fn of(record: &MemberRecord, why: &str) -> Self {
         Self {
-            cluster_id: member.cluster_id.clone(),
-            cluster_name: member.cluster_name.clone(),
-            host_name: member.host_name.clone(),
+            cluster_id: record.cluster_id.clone(),
+            cluster_name: record.cluster_name.clone(),
+            host_name: record.host_name.clone(),
             why: why.to_owned(),
         }
     }

@@ -7,6 +7,34 @@ use khactl_model::status::Problem;
 use khactl_plan::HostPlan;
 use khactl_plan::cluster::agreement::Comparison;
 use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::watch;
+
+/// The channels on which the loops publish.
+#[derive(Debug, Default)]
+pub struct Views {
+    /// The host loop's latest observation.
+    pub host: watch::Sender<HostView>,
+    /// The leader loop's latest observation.
+    pub leader: watch::Sender<LeaderView>,
+    /// The etcd loop's latest observation.
+    pub etcd: watch::Sender<EtcdView>,
+    /// The VIP loop's latest observation.
+    pub vip: watch::Sender<VipView>,
+    /// The IDs of the hosts from which khavip has received nothing for most of a second.
+    pub silent_hosts: watch::Sender<BTreeSet<u64>>,
+    /// Why the bundle that the spec names is not on this host yet; none while it is there.
+    pub bundle_problem: watch::Sender<Option<Problem>>,
+    /// The directory of the bundle of the upgrade in progress, once this host has verified it.
+    pub next_bundle: watch::Sender<String>,
+    /// The progress of the leader's rotation task; empty if there is none.
+    pub rotation_task: watch::Sender<String>,
+    /// The steps of this host's own operation that only it can check, each with what it waits for.
+    pub own_steps: watch::Sender<BTreeMap<String, Option<String>>>,
+    /// Why this host's new address is not recorded yet; `None` while it is not moving.
+    pub moving: watch::Sender<Option<Problem>>,
+    /// The agent's own certificate.
+    pub certificate: watch::Sender<AgentCertificate>,
+}
 
 /// The host loop's latest observation and plan.
 #[derive(Debug, Clone, Default)]

@@ -12,23 +12,23 @@ use khactl_pki::ServiceAccountKeys;
 use crate::error::{AgentError, problem};
 use crate::state::agent::Agent;
 use crate::state::leader_status;
+use crate::state::member::Member;
 use crate::state::new_leader::{COLLECT_MS, await_first_reports};
-use crate::state::node::Node;
 use crate::status::overview::{View, overview};
 use crate::status::{keys, workloads};
 use crate::time;
 
 /// The status as this host sees it; on the leader that is the cluster's.
-pub(crate) fn local(node: &Node) -> ClusterStatus {
-    let state = node.state();
-    let raft = node.raft_view();
+pub(crate) fn local(member: &Member) -> ClusterStatus {
+    let state = member.cluster.state();
+    let raft = member.cluster.raft_view();
     let now_ms = time::boot_ms();
     let (mut reports, stuck) = {
-        let memory = node.reports();
+        let memory = member.cluster.reports();
         (memory.aged(now_ms), memory.stuck_followers(now_ms))
     };
-    if let Some(own) = node.host_view.borrow().report.clone() {
-        reports.insert(node.member.host_id, (own, 0));
+    if let Some(own) = member.views.host.borrow().report.clone() {
+        reports.insert(member.cluster.record.host_id, (own, 0));
     }
     let spec = state.readable_spec();
     let (vip, lease_ms) = spec
@@ -38,8 +38,8 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
             ((addresses, spec.balancer.port), spec.vip.lease_ms())
         })
         .unwrap_or_default();
-    let mut leader_view = node.leader_view.borrow().clone();
-    let task = node.rotation_task.borrow().clone();
+    let mut leader_view = member.views.leader.borrow().clone();
+    let task = member.views.rotation_task.borrow().clone();
     if let Some((id, _)) = state
         .running(OperationKind::Rotate)
         .filter(|_| !task.is_empty())
@@ -53,13 +53,13 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
         stuck: &stuck,
         vip,
         lease_ms,
-        seen_by: &node.member.host_name,
+        seen_by: &member.cluster.record.host_name,
         waiting: leader_view.waiting,
         operations: &leader_view.operations,
         problems: leader_view.problems,
     });
     if let Some(spec) = &spec {
-        workloads::complete(&mut status, node, spec);
+        workloads::complete(&mut status, member, spec);
         let version = spec
             .control_plane
             .kubernetes_version
@@ -87,11 +87,12 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
         .flat_map(|(report, _)| report.advisories.clone());
     status.advisories.extend(advisories);
     if state.runs_etcd() {
-        let host = node
+        let host = member
+            .cluster
             .choose_backup_host(now_ms)
             .and_then(|id| state.host_by_id(id));
         let backup = BackupStatus {
-            signer: Signer::derive(node.sealing().bytes()).fingerprint(),
+            signer: Signer::derive(member.cluster.sealing().bytes()).fingerprint(),
             host: host.map(|host| host.name.clone()),
             shipped_until_ms: reports
                 .values()
@@ -114,8 +115,8 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
 
 /// The status of a host that cannot run as a member.
 pub(crate) async fn of_damaged(agent: &Agent, damage: &AgentError) -> ClusterStatus {
-    let member = agent.store.member().await.ok().flatten();
-    let (cluster, cluster_id) = member
+    let record = agent.store.member_record().await.ok().flatten();
+    let (cluster, cluster_id) = record
         .map(|m| (m.cluster_name, m.cluster_id))
         .unwrap_or_default();
     ClusterStatus {
@@ -128,12 +129,12 @@ pub(crate) async fn of_damaged(agent: &Agent, damage: &AgentError) -> ClusterSta
 }
 
 /// The cluster's status, for decisions. A new leader has no reports yet, so silent hosts get the time to send one.
-pub(crate) async fn of_cluster(node: &Node) -> ClusterStatus {
+pub(crate) async fn of_cluster(member: &Member) -> ClusterStatus {
     let deadline_ms = time::boot_ms() + COLLECT_MS;
     loop {
         let last = time::boot_ms() >= deadline_ms;
-        let read = leader_status::read(node).await;
-        let status = read.unwrap_or_else(|| local(node));
+        let read = leader_status::read(&member.cluster).await;
+        let status = read.unwrap_or_else(|| local(member));
         if last || status.hosts.iter().all(|host| host.state != "silent") {
             return status;
         }
@@ -145,17 +146,17 @@ pub(crate) async fn of_cluster(node: &Node) -> ClusterStatus {
 ///
 /// # Errors
 /// As [`to_json`].
-pub(crate) async fn json_of_cluster(node: &Node) -> Result<String, AgentError> {
-    match leader_status::json(node).await {
+pub(crate) async fn json_of_cluster(member: &Member) -> Result<String, AgentError> {
+    match leader_status::json(&member.cluster).await {
         Some(json) => Ok(json),
-        None => local_json(node).await,
+        None => local_json(member).await,
     }
 }
 
 /// This host's view, as it is sent. A new leader does not show healthy hosts as silent.
-pub(crate) async fn local_json(node: &Node) -> Result<String, AgentError> {
-    await_first_reports(node).await;
-    to_json(&local(node))
+pub(crate) async fn local_json(member: &Member) -> Result<String, AgentError> {
+    await_first_reports(member).await;
+    to_json(&local(member))
 }
 
 /// # Errors

@@ -7,8 +7,8 @@ use khactl_proto::v1;
 use std::collections::HashMap;
 
 use crate::error::{AgentError, host_error};
+use crate::state::cluster::Cluster;
 use crate::state::etcd_client;
-use crate::state::node::Node;
 
 pub(crate) const CONTEXT: &str = "check the encryption of Secrets";
 
@@ -17,10 +17,10 @@ pub(crate) const CONTEXT: &str = "check the encryption of Secrets";
 /// # Errors
 /// The Secrets are not in khactl's etcd, or it does not answer.
 pub(crate) async fn scan(
-    node: &Node,
+    cluster: &Cluster,
     mut visit: impl FnMut(&str, String),
 ) -> Result<(), AgentError> {
-    let state = node.state();
+    let state = cluster.state();
     let spec = state.readable_spec().filter(|_| state.runs_etcd());
     let prefix = spec.and_then(|spec| storage_prefix(&spec)).ok_or_else(|| {
         let cause = "the API servers keep their data in an etcd that khactl does not run";
@@ -32,8 +32,8 @@ pub(crate) async fn scan(
         )
     })?;
     let client = etcd_client::connect(
-        &node.config,
-        &etcd_client::voters(&state, node.member.host_id),
+        &cluster.config,
+        &etcd_client::voters(&state, cluster.record.host_id),
         CONTEXT,
     )?;
     let visit = |name: &[u8], value: &[u8]| visit(&String::from_utf8_lossy(name), key_of(value));
@@ -47,11 +47,14 @@ pub(crate) async fn scan(
 ///
 /// # Errors
 /// As [`scan`].
-pub(crate) async fn describe(node: &Node) -> Result<v1::EncryptionResponse, AgentError> {
-    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
+pub(crate) async fn describe(cluster: &Cluster) -> Result<v1::EncryptionResponse, AgentError> {
+    cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(CONTEXT))?;
     let mut secrets = HashMap::new();
-    let state = node.state();
-    scan(node, |_, key| *secrets.entry(key).or_default() += 1).await?;
+    let state = cluster.state();
+    scan(cluster, |_, key| *secrets.entry(key).or_default() += 1).await?;
     let spec = state.readable_spec();
     let active = state.active_key(Key::Encryption).map(|key| key.public_pem);
     let second = state

@@ -5,7 +5,8 @@ use khactl_model::event::{Event, History};
 use khactl_proto::v1;
 use std::time::Duration;
 
-use crate::state::node::Node;
+use crate::state::member::Member;
+use crate::state::monitoring::Monitoring;
 
 const PEER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
@@ -19,24 +20,24 @@ fn select(mut events: Vec<Event>, request: &v1::EventsRequest) -> Vec<Event> {
 }
 
 /// What this host has recorded.
-pub(crate) fn local(node: &Node, request: &v1::EventsRequest) -> History {
+pub(crate) fn local(monitoring: &Monitoring, request: &v1::EventsRequest) -> History {
     History {
-        events: select(node.monitoring.events.borrow().clone(), request),
+        events: select(monitoring.events.borrow().clone(), request),
         unreachable: Vec::new(),
     }
 }
 
 /// The merged history of all hosts that respond. It needs no quorum.
-pub(crate) async fn of_cluster(node: &Node, request: &v1::EventsRequest) -> History {
-    let state = node.state();
+pub(crate) async fn of_cluster(member: &Member, request: &v1::EventsRequest) -> History {
+    let state = member.cluster.state();
     let others = state
         .hosts
         .values()
-        .filter(|host| host.id != node.member.host_id);
+        .filter(|host| host.id != member.cluster.record.host_id);
     let answers = others.map(|host| async move {
         let answer = tokio::time::timeout(
             PEER_TIMEOUT,
-            node.peer(host.agent_address()).events(*request),
+            member.cluster.peer(host.agent_address()).events(*request),
         )
         .await;
         let json = answer
@@ -48,7 +49,7 @@ pub(crate) async fn of_cluster(node: &Node, request: &v1::EventsRequest) -> Hist
             json.and_then(|json| serde_json::from_str::<History>(&json).ok()),
         )
     });
-    let mut history = local(node, request);
+    let mut history = local(&member.monitoring, request);
     for (host, answer) in join_all(answers).await {
         match answer {
             Some(theirs) => history.events.extend(theirs.events),

@@ -12,7 +12,7 @@ use prometheus::{CounterVec, GaugeVec, Opts, Registry, TextEncoder};
 use std::collections::BTreeMap;
 
 use super::keys;
-use crate::state::node::Node;
+use crate::state::member::Member;
 
 /// The values of one scrape, by metric and label values.
 #[derive(Default)]
@@ -69,20 +69,20 @@ fn seconds(ms: i64) -> f64 {
 }
 
 /// A follower can keep the name of a leader that is gone.
-fn has_leader(node: &Node) -> bool {
-    let raft = node.raft_view();
-    raft.leading || (raft.leader.is_some() && node.membership.has_leader_contact())
+fn has_leader(member: &Member) -> bool {
+    let raft = member.cluster.raft_view();
+    raft.leading || (raft.leader.is_some() && member.membership.has_leader_contact())
 }
 
 /// Why `/readyz` fails; `None` if it does not.
-pub(crate) fn unready(node: Option<&Node>) -> Option<String> {
-    let Some(node) = node.filter(|node| node.membership.removed().is_none()) else {
+pub(crate) fn unready(member: Option<&Member>) -> Option<String> {
+    let Some(member) = member.filter(|member| member.membership.removed().is_none()) else {
         return Some("this host does not run as a member of a cluster".to_owned());
     };
-    if !has_leader(node) {
+    if !has_leader(member) {
         return Some("the agents have no leader".to_owned());
     }
-    let view = node.host_view.borrow();
+    let view = member.views.host.borrow();
     let Some(report) = &view.report else {
         return Some("the components have not been checked".to_owned());
     };
@@ -98,23 +98,23 @@ pub(crate) fn unready(node: Option<&Node>) -> Option<String> {
 
 /// The metrics in text format 0.0.4.
 pub(crate) fn render(
-    node: Option<&Node>,
+    member: Option<&Member>,
     spec: Option<&ValidSpec>,
     khavip: Option<&v1::VipStatusResponse>,
 ) -> prometheus::Result<String> {
     let mut out = Samples::default();
-    let node = node.filter(|node| node.membership.removed().is_none());
+    let member = member.filter(|member| member.membership.removed().is_none());
     out.with(m::BUILD_INFO, &[env!("CARGO_PKG_VERSION")], 1);
-    out.set(m::MEMBER, node.is_some());
-    out.set(m::READY, unready(node).is_none());
-    if let Some(node) = node {
-        let state = node.state();
-        agent(&mut out, node, &state);
+    out.set(m::MEMBER, member.is_some());
+    out.set(m::READY, unready(member).is_none());
+    if let Some(member) = member {
+        let state = member.cluster.state();
+        agent(&mut out, member, &state);
         operations(&mut out, &state);
-        if let Some(report) = &node.host_view.borrow().report {
+        if let Some(report) = &member.views.host.borrow().report {
             host(&mut out, report);
         }
-        if let Some(health) = &node.etcd_view.borrow().health {
+        if let Some(health) = &member.views.etcd.borrow().health {
             etcd(&mut out, health);
         }
         if let Some(status) = khavip {
@@ -125,28 +125,34 @@ pub(crate) fn render(
             out.set(m::VIP_ADDRESSES, float(spec.vip.addresses.len()));
             out.set(m::LEASE_DURATION, seconds(spec.vip.lease_ms().into()));
             if state.runs_etcd() {
-                backups(&mut out, spec, &state, node.shipped_until_ms());
+                backups(&mut out, spec, &state, member.shipped_until_ms());
             }
         }
     }
     out.encode()
 }
 
-fn agent(out: &mut Samples, node: &Node, state: &ClusterState) {
+fn agent(out: &mut Samples, member: &Member, state: &ClusterState) {
     out.with(
         m::HOST_INFO,
-        &[&node.member.cluster_name, &node.member.host_name],
+        &[
+            &member.cluster.record.cluster_name,
+            &member.cluster.record.host_name,
+        ],
         1,
     );
     out.set(m::FEATURE_LEVEL, state.feature_level);
     out.set(m::HOSTS, float(state.hosts.len()));
-    let raft = node.raft_view();
-    out.set(m::RAFT_HAS_LEADER, has_leader(node));
+    let raft = member.cluster.raft_view();
+    out.set(m::RAFT_HAS_LEADER, has_leader(member));
     out.set(m::RAFT_IS_LEADER, raft.leading);
     out.set(m::RAFT_TERM, float(raft.term));
     out.set(m::RAFT_VOTERS, float(raft.voters.len()));
-    out.set(m::RAFT_APPLIED, float(*node.raft.applied().borrow()));
-    let problems = node.monitoring.problems.borrow();
+    out.set(
+        m::RAFT_APPLIED,
+        float(*member.cluster.raft.applied().borrow()),
+    );
+    let problems = member.monitoring.problems.borrow();
     out.set(m::PROBLEM_COUNT, float(problems.len()));
     for problem in problems.iter() {
         out.with(m::PROBLEMS, &[&problem.code], 1);

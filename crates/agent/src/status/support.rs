@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::{cluster_status, events};
 use crate::config::Config;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::member::Member;
 
 const LINES: usize = 2_000;
 /// Six logs from each of nine hosts and five other files stay below 20 MiB.
@@ -90,7 +90,7 @@ async fn journal() -> Result<String, String> {
 
 /// Everything that can be reached from this host, which need not be a running member.
 pub(crate) async fn of_cluster(agent: &Agent) -> v1::SupportFilesResponse {
-    let Some(node) = agent.node() else {
+    let Some(member) = agent.member() else {
         // Without the spec, the secrets that the other components log could not be recognized.
         let mut bundle = logs(&agent.config, &[ComponentName::Khavip], Arc::default()).await;
         let damage = agent.damage.borrow().as_ref().map(ToString::to_string);
@@ -103,14 +103,14 @@ pub(crate) async fn of_cluster(agent: &Agent) -> v1::SupportFilesResponse {
         ));
         return bundle;
     };
-    let state = node.state();
-    let redactor = node.monitoring.redactor(&state);
+    let state = member.cluster.state();
+    let redactor = member.monitoring.redactor(&state);
     let others = state
         .hosts
         .values()
-        .filter(|host| host.id != node.member.host_id);
+        .filter(|host| host.id != member.cluster.record.host_id);
     let answers = others.map(|host| {
-        let mut peer = node.peer(host.agent_address());
+        let mut peer = member.cluster.peer(host.agent_address());
         async move {
             (
                 host,
@@ -122,7 +122,7 @@ pub(crate) async fn of_cluster(agent: &Agent) -> v1::SupportFilesResponse {
     let (mut bundle, answers, documents) = tokio::join!(
         of_host(&agent.config, Arc::clone(&redactor)),
         join_all(answers),
-        documents(&node)
+        documents(&member)
     );
     for (host, answer) in answers {
         match answer {
@@ -152,11 +152,11 @@ pub(crate) async fn of_cluster(agent: &Agent) -> v1::SupportFilesResponse {
     bundle
 }
 
-async fn documents(node: &Node) -> [(&'static str, String); 4] {
+async fn documents(member: &Member) -> [(&'static str, String); 4] {
     let history = async |audit| {
         events::to_json(
             &events::of_cluster(
-                node,
+                member,
                 &v1::EventsRequest {
                     audit,
                     since_ms: 0,
@@ -167,7 +167,7 @@ async fn documents(node: &Node) -> [(&'static str, String); 4] {
         )
     };
     let (status, happened, audit) = tokio::join!(
-        cluster_status::json_of_cluster(node),
+        cluster_status::json_of_cluster(member),
         history(false),
         history(true)
     );
@@ -178,7 +178,8 @@ async fn documents(node: &Node) -> [(&'static str, String); 4] {
         (
             "operations.json",
             serde_json::to_string(
-                &node
+                &member
+                    .cluster
                     .state()
                     .operations
                     .iter()

@@ -9,7 +9,7 @@ use khactl_proto::v1;
 use std::time::Duration;
 
 use crate::error::AgentError;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const CONTEXT: &str = "list the manifests";
@@ -19,21 +19,25 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// There is no such set, or no leader.
-pub(crate) async fn list(node: &Node, name: &str) -> Result<v1::ListManifestsResponse, AgentError> {
-    let Some(leader) = node.leader_address() else {
-        return list_here(node, name).await;
+pub(crate) async fn list(
+    member: &Member,
+    name: &str,
+) -> Result<v1::ListManifestsResponse, AgentError> {
+    let Some(leader) = member.cluster.leader_address() else {
+        return list_here(member, name).await;
     };
     let request = v1::ListManifestsRequest {
         name: name.to_owned(),
     };
-    match node
+    match member
+        .cluster
         .peer(leader)
         .list_manifests(time::within(LEADER_TIMEOUT, request))
         .await
     {
         Ok(answer) => Ok(answer.into_inner()),
         // An older leader means feature level 0, where there are no sets.
-        Err(status) if status.code() == tonic::Code::Unimplemented => list_here(node, name).await,
+        Err(status) if status.code() == tonic::Code::Unimplemented => list_here(member, name).await,
         Err(status) => Err(AgentError::from_status(CONTEXT, &status)),
     }
 }
@@ -43,12 +47,16 @@ pub(crate) async fn list(node: &Node, name: &str) -> Result<v1::ListManifestsRes
 /// # Errors
 /// As [`list`].
 pub(crate) async fn list_here(
-    node: &Node,
+    member: &Member,
     name: &str,
 ) -> Result<v1::ListManifestsResponse, AgentError> {
-    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
-    let state = node.state();
-    let view = node.workloads.leader.borrow();
+    member
+        .cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(CONTEXT))?;
+    let state = member.cluster.state();
+    let view = member.workloads.leader.borrow();
     let sets: Vec<SetStatus> = if name.is_empty() {
         let summary = |(name, set): (&String, _)| SetStatus {
             objects: Vec::new(),
@@ -120,7 +128,7 @@ fn set_status(
 }
 
 /// Adds the endpoint, and the problems and advisories of workloads.
-pub(super) fn complete(status: &mut ClusterStatus, node: &Node, spec: &ClusterSpec) {
+pub(super) fn complete(status: &mut ClusterStatus, member: &Member, spec: &ClusterSpec) {
     if spec.endpoint.is_some() {
         status.endpoint = spec.api_endpoint();
     }
@@ -136,8 +144,8 @@ pub(super) fn complete(status: &mut ClusterStatus, node: &Node, spec: &ClusterSp
             )
         });
     }
-    let state = node.state();
-    let view = node.workloads.leader.borrow();
+    let state = member.cluster.state();
+    let view = member.workloads.leader.borrow();
     for (name, set) in &state.manifests.sets {
         let seen = view
             .sets

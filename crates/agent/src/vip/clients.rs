@@ -9,30 +9,31 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::client::VipClient;
+use crate::config::Config;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time;
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
-    let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
+pub(crate) fn spawn(agent: &Arc<Agent>, cluster: &Arc<Cluster>) {
+    let (cluster, stopping) = (Arc::clone(cluster), agent.tasks.stopping());
     agent.tasks.spawn("share the VIP's clients", async move {
         let latest = watch::Sender::default();
         // One sender per index in the host list, so that a lost host does not delay the others.
-        let senders =
-            (0..khactl_model::state::HOSTS_MAX).map(|index| send(&node, index, latest.subscribe()));
+        let senders = (0..khactl_model::state::HOSTS_MAX)
+            .map(|index| send(&cluster, index, latest.subscribe()));
         tokio::select! {
-            () = follow(&node, &latest) => {}
+            () = follow(&cluster.config, &latest) => {}
             _ = join_all(senders) => {}
             () = stopping => {}
         }
     });
 }
 
-async fn follow(node: &Node, latest: &watch::Sender<v1::VipClientList>) {
-    let khavip = VipClient::new(&node.config.vip_socket());
+async fn follow(config: &Config, latest: &watch::Sender<v1::VipClientList>) {
+    let khavip = VipClient::new(&config.vip_socket());
     loop {
         if let Ok(lists) = khavip.clients().watch(v1::VipWatchClientsRequest {}).await {
             let mut lists = lists.into_inner();
@@ -44,18 +45,18 @@ async fn follow(node: &Node, latest: &watch::Sender<v1::VipClientList>) {
     }
 }
 
-async fn send(node: &Node, index: usize, mut latest: watch::Receiver<v1::VipClientList>) {
+async fn send(cluster: &Cluster, index: usize, mut latest: watch::Receiver<v1::VipClientList>) {
     while latest.changed().await.is_ok() {
-        let state = node.state();
+        let state = cluster.state();
         let host = state.hosts.values().nth(index);
         if let Some(host) =
-            host.filter(|host| host.id != node.member.host_id && host.role != Role::Witness)
+            host.filter(|host| host.id != cluster.record.host_id && host.role != Role::Witness)
         {
             let list = latest.borrow_and_update().clone();
             // An older agent does not know the call. The next list replaces one that was lost.
             let _unsent = timeout(
                 SEND_TIMEOUT,
-                node.peer(host.agent_address()).share_clients(list),
+                cluster.peer(host.agent_address()).share_clients(list),
             )
             .await;
         }

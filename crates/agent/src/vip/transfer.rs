@@ -11,8 +11,9 @@ use khactl_raft::Error;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::config::Config;
 use crate::error::AgentError;
-use crate::state::node::{Node, raft_error};
+use crate::state::cluster::{Cluster, raft_error};
 use crate::time;
 use crate::vip::client::VipClient;
 
@@ -36,8 +37,11 @@ const TRIES: u32 = 4;
 ///
 /// # Errors
 /// The host cannot hold the VIP, or did not acquire it.
-pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResponse, AgentError> {
-    let state = node.state();
+pub(crate) async fn vip(
+    cluster: &Cluster,
+    host_name: &str,
+) -> Result<v1::TransferResponse, AgentError> {
+    let state = cluster.state();
     if state
         .readable_spec()
         .is_some_and(|spec| spec.vip.addresses.is_empty())
@@ -69,7 +73,7 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
     // A named successor only gets a head start, so another host can win the lease. That host is then asked to hand over too.
     let mut released_by: Option<String> = None;
     let mut tries = 0..TRIES;
-    let (mut holder, mut views) = await_holder(node, &state, HOLDER_TIMEOUT)
+    let (mut holder, mut views) = await_holder(cluster, &state, HOLDER_TIMEOUT)
         .await
         .ok_or_else(no_holder)?;
     while holder.id != target.id {
@@ -88,10 +92,10 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
                 unfit
             }
         })?;
-        if hand_over(node, &holder, target.id).await? {
+        if hand_over(cluster, &holder, target.id).await? {
             released_by.get_or_insert(holder.name);
         }
-        (holder, views) = await_holder(node, &state, VIP_TIMEOUT)
+        (holder, views) = await_holder(cluster, &state, VIP_TIMEOUT)
             .await
             .ok_or_else(|| not_acquired(&target))?;
     }
@@ -139,8 +143,8 @@ fn not_acquired(target: &Host) -> AgentError {
 }
 
 /// The local khavip's status.
-pub(crate) async fn own_view(node: &Node) -> Option<VipFact> {
-    VipClient::new(&node.config.vip_socket()).status().await
+pub(crate) async fn own_view(config: &Config) -> Option<VipFact> {
+    VipClient::new(&config.vip_socket()).status().await
 }
 
 fn target(state: &ClusterState, host_name: &str, context: &str) -> Result<Host, AgentError> {
@@ -182,7 +186,7 @@ fn refuse_unfit(target: &Host, view: Option<&VipFact>) -> Result<(), AgentError>
 
 /// Waits until a host holds the VIP. Returns it with the status of every member's khavip.
 async fn await_holder(
-    node: &Node,
+    cluster: &Cluster,
     state: &ClusterState,
     timeout: Duration,
 ) -> Option<(Host, BTreeMap<u64, VipFact>)> {
@@ -194,7 +198,7 @@ async fn await_holder(
         .filter_map(|id| state.host_by_id(*id).cloned())
         .collect();
     loop {
-        let views = views(node, &members).await;
+        let views = views(cluster, &members).await;
         let holder = members
             .iter()
             .find(|host| views.get(&host.id).is_some_and(|view| view.holding));
@@ -209,10 +213,10 @@ async fn await_holder(
 }
 
 /// The khavip status of each of these hosts that responds, by host ID.
-pub(crate) async fn views(node: &Node, members: &[Host]) -> BTreeMap<u64, VipFact> {
+pub(crate) async fn views(cluster: &Cluster, members: &[Host]) -> BTreeMap<u64, VipFact> {
     let queries = members
         .iter()
-        .map(|host| async move { (host.id, view(node, host).await) });
+        .map(|host| async move { (host.id, view(cluster, host).await) });
     join_all(queries)
         .await
         .into_iter()
@@ -221,11 +225,11 @@ pub(crate) async fn views(node: &Node, members: &[Host]) -> BTreeMap<u64, VipFac
 }
 
 /// A host's khavip status. `None` if its khavip or its agent does not respond.
-async fn view(node: &Node, host: &Host) -> Option<VipFact> {
-    if host.id == node.member.host_id {
-        return own_view(node).await;
+async fn view(cluster: &Cluster, host: &Host) -> Option<VipFact> {
+    if host.id == cluster.record.host_id {
+        return own_view(&cluster.config).await;
     }
-    let answer = node
+    let answer = cluster
         .peer(host.agent_address())
         .vip_view(time::within(PEER_TIMEOUT, v1::VipViewRequest {}))
         .await
@@ -238,14 +242,15 @@ async fn view(node: &Node, host: &Host) -> Option<VipFact> {
 /// # Errors
 /// The holder's agent, or its khavip, does not answer.
 pub(crate) async fn hand_over(
-    node: &Node,
+    cluster: &Cluster,
     holder: &Host,
     successor_id: u64,
 ) -> Result<bool, AgentError> {
-    if holder.id == node.member.host_id {
-        return own_hand_over(node, successor_id).await;
+    if holder.id == cluster.record.host_id {
+        return own_hand_over(&cluster.config, successor_id).await;
     }
-    node.peer(holder.agent_address())
+    cluster
+        .peer(holder.agent_address())
         .hand_over_vip(time::within(
             VIP_TIMEOUT,
             v1::HandOverVipRequest { successor_id },
@@ -259,8 +264,8 @@ pub(crate) async fn hand_over(
 ///
 /// # Errors
 /// khavip does not respond.
-pub(crate) async fn own_hand_over(node: &Node, successor_id: u64) -> Result<bool, AgentError> {
-    VipClient::new(&node.config.vip_socket())
+pub(crate) async fn own_hand_over(config: &Config, successor_id: u64) -> Result<bool, AgentError> {
+    VipClient::new(&config.vip_socket())
         .hand_over(Some(successor_id).filter(|id| *id != 0))
         .await
         .map_err(|error| {
@@ -278,12 +283,12 @@ pub(crate) async fn own_hand_over(node: &Node, successor_id: u64) -> Result<bool
 /// # Errors
 /// The host is not eligible, or did not become the leader.
 pub(crate) async fn leader(
-    node: &Node,
+    cluster: &Cluster,
     host_name: &str,
 ) -> Result<v1::TransferResponse, AgentError> {
-    match node.leader_address() {
-        None => leader_here(node, host_name).await,
-        Some(leader) => node
+    match cluster.leader_address() {
+        None => leader_here(cluster, host_name).await,
+        Some(leader) => cluster
             .peer(leader)
             .transfer_leader(time::within(
                 LEADER_TIMEOUT,
@@ -302,15 +307,15 @@ pub(crate) async fn leader(
 /// # Errors
 /// This host is not the leader, or as for [`leader`].
 pub(crate) async fn leader_here(
-    node: &Node,
+    cluster: &Cluster,
     host_name: &str,
 ) -> Result<v1::TransferResponse, AgentError> {
-    let target = target(&node.state(), host_name, LEADER)?;
-    let from = node.member.host_name.clone();
-    if target.id == node.member.host_id && node.raft.is_leader() {
+    let target = target(&cluster.state(), host_name, LEADER)?;
+    let from = cluster.record.host_name.clone();
+    if target.id == cluster.record.host_id && cluster.raft.is_leader() {
         return Ok(v1::TransferResponse { moved: false, from });
     }
-    if !node.raft.status().borrow().is_voter(target.id) {
+    if !cluster.raft.status().borrow().is_voter(target.id) {
         return Err(AgentError::new(
             codes::LEADER_TARGET_NOT_VOTER,
             LEADER,
@@ -318,7 +323,7 @@ pub(crate) async fn leader_here(
             "wait until `khactl status` shows it as a voter",
         ));
     }
-    match node.raft.transfer_leader(target.id).await {
+    match cluster.raft.transfer_leader(target.id).await {
         Ok(()) => Ok(v1::TransferResponse { moved: true, from }),
         Err(error @ Error::Behind { .. }) => Err(AgentError::new(
             codes::LEADER_TARGET_BEHIND,
@@ -338,14 +343,14 @@ pub(crate) async fn leader_here(
 }
 
 /// Transfers the leadership to a fully caught-up voter, if there is one.
-pub(crate) async fn hand_leadership_over(node: &Node) {
-    let status = node.raft.status().borrow().clone();
+pub(crate) async fn hand_leadership_over(cluster: &Cluster) {
+    let status = cluster.raft.status().borrow().clone();
     if !status.is_leader {
         return;
     }
-    let own = node.member.host_id;
+    let own = cluster.record.host_id;
     let now_ms = time::boot_ms();
-    let reports = node.reports().aged(now_ms);
+    let reports = cluster.reports().aged(now_ms);
     // Right after an election, no other host has reported yet.
     let no_reports_yet = reports.keys().all(|id| *id == own);
     let is_alive = |id: u64| {
@@ -362,7 +367,7 @@ pub(crate) async fn hand_leadership_over(node: &Node) {
         .filter(|peer| peer.id != own && status.behind(peer.id) == 0 && is_alive(peer.id))
         .min_by_key(|peer| (peer.id < own, peer.id));
     if let Some(successor) = successor
-        && let Err(error) = node.raft.transfer_leader(successor.id).await
+        && let Err(error) = cluster.raft.transfer_leader(successor.id).await
     {
         tracing::warn!(error = %chain(&error), "leadership was not transferred");
     }

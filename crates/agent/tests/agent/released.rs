@@ -94,7 +94,7 @@ async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) {
     let fixture = unpack(commit);
     let data = fixture.path().join(name);
     let store = store_in(&data);
-    let member = store.member().await.unwrap().unwrap();
+    let member = store.member_record().await.unwrap().unwrap();
     let mut config = khactl_raft::Config::new(
         member.host_id,
         member.cluster_id,
@@ -248,7 +248,7 @@ async fn state_files_are_read_whole() {
     let fixture = unpack(V0_1);
     let at = |path: &str| fixture.path().join(path);
     let store = store_in(&at("log"));
-    let member = store.member().await.unwrap().unwrap();
+    let member = store.member_record().await.unwrap().unwrap();
     assert_lossless(&member, &at("log/state/member.json"));
 
     fs::copy(at("departed.json"), at("log/state/departed.json")).unwrap();

@@ -19,7 +19,7 @@ use crate::config::Config;
 use crate::error::{AgentError, host_error};
 use crate::pki::issue;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 
 /// The file with the [`KeysNote`], and the name under which its keys are sealed.
 const KEYS: &str = "khactl-keys";
@@ -47,8 +47,9 @@ pub(crate) struct Replaced {
 /// Where the data in use will be after the next switch; `None` if this host has none.
 pub(crate) fn next_path(config: &Config) -> Option<PathBuf> {
     let root = config.data("etcd");
-    let member = root.join(MEMBER);
-    may_have_log(&member).then(|| root.join(format!("{REPLACED}{}", generation_of(&member))))
+    let member_dir = root.join(MEMBER);
+    may_have_log(&member_dir)
+        .then(|| root.join(format!("{REPLACED}{}", generation_of(&member_dir))))
 }
 
 /// The directory with replaced data that `source` names, if it names one.
@@ -61,22 +62,22 @@ pub(crate) fn find(config: &Config, source: &str) -> Option<PathBuf> {
 }
 
 /// Adds the note to the data in use. A full disk must not prevent the switch that follows, so a failure is only logged.
-pub(super) async fn note_keys(node: &Node) {
-    let member = node.config.data("etcd").join(MEMBER);
+pub(super) async fn note_keys(cluster: &Cluster) {
+    let member_dir = cluster.config.data("etcd").join(MEMBER);
     let write = async {
-        let spec = managed_spec(CONTEXT, &node.state())?;
-        let keys = current_encryption(node, &spec)?;
-        let sealed = issue::seal(&node.sealing(), &node.member.cluster_id, KEYS, &keys)?;
+        let spec = managed_spec(CONTEXT, &cluster.state())?;
+        let keys = current_encryption(cluster, &spec)?;
+        let sealed = issue::seal(&cluster.sealing(), &cluster.record.cluster_id, KEYS, &keys)?;
         let version = spec.control_plane.kubernetes_version;
         let content = KeysNote {
             kubernetes: version.map(|version| version.to_string()),
             encryption: hex::encode(sealed.sealed),
         };
         let text = serde_json::to_vec(&content).expect("it has text keys alone");
-        let written = files::write(member.join(KEYS), text, Attributes::mode(0o600)).await;
+        let written = files::write(member_dir.join(KEYS), text, Attributes::mode(0o600)).await;
         written.map_err(|error| host_error(CONTEXT, &error))
     };
-    if may_have_log(&member)
+    if may_have_log(&member_dir)
         && let Err(error) = write.await
     {
         tracing::warn!(refused = %error, "etcd's data is set aside without its encryption keys");
@@ -89,7 +90,7 @@ pub(super) async fn note_keys(node: &Node) {
 /// The directory holds no data, etcd does not start with it, or there is no disk space for the copy.
 pub(crate) async fn open(
     agent: &Agent,
-    node: &Node,
+    cluster: &Cluster,
     spec: &ValidSpec,
     directory: &Path,
 ) -> Result<Replaced, AgentError> {
@@ -109,11 +110,11 @@ pub(crate) async fn open(
     if data.snapshot_revision <= 1 {
         return Err(empty());
     }
-    let noted = read_note(node, directory).await;
+    let noted = read_note(cluster, directory).await;
     let has_note = noted.is_some();
     let (kubernetes, encryption) = match noted {
         Some(noted) => noted,
-        None => (None, current_encryption(node, spec)?),
+        None => (None, current_encryption(cluster, spec)?),
     };
     Ok(Replaced {
         data,
@@ -125,26 +126,29 @@ pub(crate) async fn open(
 }
 
 async fn read_note(
-    node: &Node,
+    cluster: &Cluster,
     directory: &Path,
 ) -> Option<(Option<KubernetesVersion>, Zeroizing<Vec<u8>>)> {
     let text = files::read(directory.join(KEYS), NOTE_BYTES_MAX).await;
     let content: KeysNote = serde_json::from_slice(&text.ok()??).ok()?;
     let sealed = hex::decode(content.encryption).ok()?;
-    let keys = issue::unseal(&node.state(), &node.sealing(), KEYS, &sealed).ok()?;
+    let keys = issue::unseal(&cluster.state(), &cluster.sealing(), KEYS, &sealed).ok()?;
     let version = content.kubernetes.as_deref();
     Some((version.and_then(KubernetesVersion::parse), keys))
 }
 
 /// The configuration that the API servers run with, including the read keys of the last restore.
-fn current_encryption(node: &Node, spec: &ValidSpec) -> Result<Zeroizing<Vec<u8>>, AgentError> {
+fn current_encryption(
+    cluster: &Cluster,
+    spec: &ValidSpec,
+) -> Result<Zeroizing<Vec<u8>>, AgentError> {
     let named = spec.control_plane.api_server.extra_args.get(FLAG);
     let operator = contents::read_encryption(CONTEXT, named.map(String::as_str))?;
-    contents::effective_encryption(&node.state(), &node.sealing(), &operator)
+    contents::effective_encryption(&cluster.state(), &cluster.sealing(), &operator)
 }
 
-fn last_write_ms(member: &Path) -> Option<i64> {
-    let logs = fs::read_dir(member.join("wal")).ok()?.flatten();
+fn last_write_ms(member_dir: &Path) -> Option<i64> {
+    let logs = fs::read_dir(member_dir.join("wal")).ok()?.flatten();
     let logs = logs.filter(|log| log.path().extension().is_some_and(|end| end == "wal"));
     let newest = logs
         .filter_map(|log| log.metadata().ok()?.modified().ok())

@@ -31,7 +31,7 @@ use crate::operation::seed::{Prepared, Seed};
 use crate::operation::{init, recover};
 use crate::preflight::{self, argument_files};
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const CLUSTER: &str = "cluster";
@@ -48,20 +48,23 @@ pub(super) async fn run(
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
     let requested = params(request, rehearsal).await;
-    if let Some(node) = agent.node() {
-        rerun::refuse_different(&node, CONTEXT, &requested)?;
+    if let Some(member) = agent.member() {
+        rerun::refuse_different(&member.cluster, CONTEXT, &requested)?;
     }
-    let recorded = agent.node().filter(|node| node.state().cluster.is_some());
+    let recorded = agent
+        .member()
+        .filter(|member| member.cluster.state().cluster.is_some());
     let resumed = recorded.is_some();
-    let node = match recorded {
-        Some(node) => node,
+    let member = match recorded {
+        Some(member) => member,
         None => create(agent, actor, request, rehearsal, requested, progress).await?,
     };
-    init::follow(agent, &node, actor, guard, progress, resumed).await?;
-    let state = node.state();
-    let init = state.operation_of(OperationKind::Init, &node.member.host_name);
+    init::follow(agent, &member, actor, guard, progress, resumed).await?;
+    let state = member.cluster.state();
+    let init = state.operation_of(OperationKind::Init, &member.cluster.record.host_name);
     let restored = init.and_then(|(_, init)| init.params.get(RESTORED).cloned());
-    let restored = restored.unwrap_or_else(|| format!("cluster {}", node.member.cluster_name));
+    let restored =
+        restored.unwrap_or_else(|| format!("cluster {}", member.cluster.record.cluster_name));
     let spec = state.readable_spec();
     let text = if rehearsal {
         format!(
@@ -70,10 +73,14 @@ pub(super) async fn run(
             spec.map(|spec| spec.api_endpoint()).unwrap_or_default()
         )
     } else {
-        if let Some(warning) = node.host().and_then(|host| reused_address(&state, &host)) {
+        if let Some(warning) = member
+            .cluster
+            .host()
+            .and_then(|host| reused_address(&state, &host))
+        {
             progress.warn("vip", &warning).await;
         }
-        let next = spec.map(|spec| init::what_next(&node, &spec));
+        let next = spec.map(|spec| init::what_next(&member.cluster.record, &spec));
         format!("restored {restored}; {}", next.unwrap_or_default())
     };
     progress.done(&text).await;
@@ -134,7 +141,7 @@ async fn create(
     rehearsal: bool,
     mut params: Params,
     progress: &Progress<'_>,
-) -> Result<Arc<Node>, AgentError> {
+) -> Result<Arc<Member>, AgentError> {
     let verified = verify(agent, None, request, progress).await?;
     if request.signer.is_empty() {
         let text = format!(
@@ -156,7 +163,7 @@ async fn create(
     }
     let tools = Prepared::check(agent, &spec, &verified.data).await?;
     refuse_if_reachable(&backup.state, own_address, rehearsal).await?;
-    if agent.node().is_none() {
+    if agent.member().is_none() {
         init::check_host(agent, &spec, file, CONTEXT).await?;
     }
     let files = backup.files_for(&spec);
@@ -188,7 +195,7 @@ async fn create(
     let data = Prepared::of(agent, &spec, verified.data, &tools, progress).await?;
     contents::write_missing_files(CONTEXT, &agent.config, &files).await?;
     argument_files::check_first_host(CONTEXT, &agent.config, &spec).await?;
-    let (seed, running) = ((seed, Some(data)), agent.node());
+    let (seed, running) = ((seed, Some(data)), agent.member());
     init::create_cluster(agent, actor, &spec, seed, running, progress).await
 }
 

@@ -29,8 +29,9 @@ use crate::operation::seed::Prepared;
 use crate::operation::{LOG_TIMEOUT, applied};
 use crate::pki::issue;
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::features;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::status::cluster_status;
 use crate::time;
 
@@ -42,7 +43,7 @@ const SETTLE_POLL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(
     agent: &Agent,
-    node: &Node,
+    member: &Member,
     actor: &str,
     request: &v1::RestoreRequest,
     guard: MutexGuard<'_, ()>,
@@ -58,18 +59,18 @@ pub(super) async fn run(
         ));
     }
     let params = request_params(request).await;
-    let (id, resumed) = match admit(node, &params)? {
+    let (id, resumed) = match admit(&member.cluster, &params)? {
         Admission::Follow(id) => (id, true),
         _ => (
-            begin(agent, node, actor, request, params, progress).await?,
+            begin(agent, member, actor, request, params, progress).await?,
             false,
         ),
     };
     drop(guard);
-    let followed = Follower::new(node, progress, id, resumed)
+    let followed = Follower::new(member, progress, id, resumed)
         .steps_from(STOP)
         .await;
-    let state = node.state();
+    let state = member.cluster.state();
     let record = state.operations.get(&id);
     let failed = record.filter(|known| known.state == OperationState::Failed);
     if let Some(generation) = failed.and_then(|failed| failed.params.get(GENERATION)?.parse().ok())
@@ -77,7 +78,7 @@ pub(super) async fn run(
         etcd_data::unstage(&agent.config, generation);
     }
     followed?;
-    warn_of_unready_hosts(node, progress).await;
+    warn_of_unready_hosts(member, progress).await;
     progress
         .done(&record.map(restore::summary).unwrap_or_default())
         .await;
@@ -104,8 +105,8 @@ async fn request_params(request: &v1::RestoreRequest) -> Params {
     params
 }
 
-fn admit(node: &Node, params: &Params) -> Result<Admission, AgentError> {
-    match restore::admit(&node.state(), params, time::wall_ms()) {
+fn admit(cluster: &Cluster, params: &Params) -> Result<Admission, AgentError> {
+    match restore::admit(&cluster.state(), params, time::wall_ms()) {
         Admission::Refuse { cause, advice } => Err(AgentError::new(
             codes::OPERATION_ALREADY_RUNNING,
             CONTEXT,
@@ -119,27 +120,32 @@ fn admit(node: &Node, params: &Params) -> Result<Admission, AgentError> {
 /// Stages the data, starts the operation, and returns its ID.
 async fn begin(
     agent: &Agent,
-    node: &Node,
+    member: &Member,
     actor: &str,
     request: &v1::RestoreRequest,
     mut params: Params,
     progress: &Progress<'_>,
 ) -> Result<u64, AgentError> {
-    let host_name = &node.member.host_name;
+    let host_name = &member.cluster.record.host_name;
     let command = |params| Command::BeginOperation {
         kind: OperationKind::Restore,
         host_name: host_name.clone(),
         params,
     };
-    features::require(node, CONTEXT, requirement(&command(Params::new()))).await?;
-    let spec = managed_spec(CONTEXT, &node.state())?;
-    create::require_control_plane(CONTEXT, node)?;
-    let input = input::load(agent, node, &spec, request, progress).await?;
-    let read_keys = read_keys(node, &spec, &input.encryption)?;
+    features::require(
+        &member.cluster,
+        CONTEXT,
+        requirement(&command(Params::new())),
+    )
+    .await?;
+    let spec = managed_spec(CONTEXT, &member.cluster.state())?;
+    create::require_control_plane(CONTEXT, &member.cluster)?;
+    let input = input::load(agent, &member.cluster, &spec, request, progress).await?;
+    let read_keys = read_keys(&member.cluster, &spec, &input.encryption)?;
     let tools = Prepared::check(agent, &spec, &input.data).await?;
     // A database that is larger than the quota is defragmented, or refused.
     let estimate = input.data.size().min(khactl_plan::etcd_quota_bytes(&spec));
-    for host in require_disk_space(node, estimate).await? {
+    for host in require_disk_space(member, estimate).await? {
         let text = format!("{host} does not report its free disk space, so that was not checked");
         progress.warn(VERIFY, &text).await;
     }
@@ -154,8 +160,8 @@ async fn begin(
     progress.finish(VERIFY).await;
 
     let data = Prepared::of(agent, &spec, input.data, &tools, progress).await?;
-    require_disk_space(node, data.rebuilt.bytes).await?;
-    warn_of_newer_nodes(node, &spec, &data.rebuilt.nodes, progress).await;
+    require_disk_space(member, data.rebuilt.bytes).await?;
+    warn_of_newer_nodes(&member.cluster, &spec, &data.rebuilt.nodes, progress).await;
     let generation = etcd_data::new_generation();
     etcd_data::stage(&agent.config, &data.rebuilt.member, generation).await?;
     params.extend([
@@ -165,21 +171,23 @@ async fn begin(
     ]);
     params.extend(previous().map(|path| (REPLACED.to_owned(), path)));
     let begun = async {
-        node.barrier().await?;
-        match admit(node, &params)? {
+        member.cluster.barrier().await?;
+        match admit(&member.cluster, &params)? {
             // Another host has begun the same restore meanwhile.
             Admission::Follow(id) => {
                 etcd_data::unstage(&agent.config, generation);
                 return Ok(id);
             }
             Admission::Supersede(id) => {
-                node.propose(actor, khactl_plan::operation::supersede_restore(id))
+                member
+                    .cluster
+                    .propose(actor, khactl_plan::operation::supersede_restore(id))
                     .await?;
             }
             _ => {}
         }
-        node.propose(actor, read_keys).await?;
-        node.propose(actor, command(params)).await
+        member.cluster.propose(actor, read_keys).await?;
+        member.cluster.propose(actor, command(params)).await
     };
     let id = begun.await.map_err(|error| {
         // Where the outcome is unknown, the operation may have begun and need the data.
@@ -188,7 +196,7 @@ async fn begin(
         }
         error.with_context(CONTEXT)
     })?;
-    applied(node, CONTEXT, LOG_TIMEOUT, |state| {
+    applied(&member.cluster, CONTEXT, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&id)
     })
     .await?;
@@ -196,9 +204,9 @@ async fn begin(
 }
 
 /// Checks that the other hosts have disk space for a database of that size. Returns the hosts that cannot be checked.
-async fn require_disk_space(node: &Node, bytes: u64) -> Result<Vec<String>, AgentError> {
-    let status = cluster_status::of_cluster(node).await;
-    let check = restore::check_disks(&status, &node.member.host_name, bytes);
+async fn require_disk_space(member: &Member, bytes: u64) -> Result<Vec<String>, AgentError> {
+    let status = cluster_status::of_cluster(member).await;
+    let check = restore::check_disks(&status, &member.cluster.record.host_name, bytes);
     if check.short.is_empty() {
         return Ok(check.unknown);
     }
@@ -212,22 +220,22 @@ async fn require_disk_space(node: &Node, bytes: u64) -> Result<Vec<String>, Agen
 
 /// The command that stores the restored data's encryption keys until the commit, or an empty secret if the cluster has them all. They
 /// replace the read keys of an earlier restore, which stay with the data that is set aside.
-fn read_keys(node: &Node, spec: &ValidSpec, restored: &[u8]) -> Result<Command, AgentError> {
+fn read_keys(cluster: &Cluster, spec: &ValidSpec, restored: &[u8]) -> Result<Command, AgentError> {
     let named = spec
         .control_plane
         .api_server
         .extra_args
         .get(encryption::FLAG);
-    let state = node.state();
-    let live = match contents::managed_encryption(&state, &node.sealing())? {
+    let state = cluster.state();
+    let live = match contents::managed_encryption(&state, &cluster.sealing())? {
         Some(managed) => managed,
         None => contents::read_encryption(CONTEXT, named.map(String::as_str))?,
     };
     // A rotation may be about to drop a key that the backup needs.
     let rotates = state.second_key(Key::Encryption).is_some();
     let mut secret = issue::seal(
-        &node.sealing(),
-        &node.member.cluster_id,
+        &cluster.sealing(),
+        &cluster.record.cluster_id,
         READ_KEYS,
         restored,
     )?;
@@ -239,10 +247,10 @@ fn read_keys(node: &Node, spec: &ValidSpec, restored: &[u8]) -> Result<Command, 
 }
 
 /// Needed because the operation completes as soon as one API server is ready.
-async fn warn_of_unready_hosts(node: &Node, progress: &Progress<'_>) {
+async fn warn_of_unready_hosts(member: &Member, progress: &Progress<'_>) {
     let deadline_ms = time::boot_ms() + SETTLE_MS;
     let lines = loop {
-        let remaining = restore::remaining(&cluster_status::of_cluster(node).await);
+        let remaining = restore::remaining(&cluster_status::of_cluster(member).await);
         if !remaining.starting || time::boot_ms() >= deadline_ms {
             break remaining.lines;
         }
@@ -256,13 +264,13 @@ async fn warn_of_unready_hosts(node: &Node, progress: &Progress<'_>) {
 
 /// A kubelet registers its Node only when it starts.
 async fn warn_of_newer_nodes(
-    node: &Node,
+    cluster: &Cluster,
     spec: &ValidSpec,
     restored: &[String],
     progress: &Progress<'_>,
 ) {
     let live = async {
-        create::etcd(CONTEXT, node)
+        create::etcd(CONTEXT, cluster)
             .ok()?
             .keys(&format!("{}minions/", storage_prefix(spec)?))
             .await

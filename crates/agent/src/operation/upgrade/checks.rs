@@ -20,8 +20,9 @@ use crate::error::AgentError;
 use crate::pki::api_client::{api, api_at};
 use crate::preflight::{self, flags};
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::features;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::status::cluster_status;
 use crate::time;
 
@@ -34,11 +35,14 @@ fn unusable(cause: impl std::fmt::Display) -> AgentError {
 
 /// The active spec, and the requested bundle's directory in its normal form.
 pub(super) async fn prepare(
-    node: &Node,
+    cluster: &Cluster,
     request: &v1::UpgradeRequest,
 ) -> Result<(ValidSpec, String), AgentError> {
-    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
-    let state = node.state();
+    cluster
+        .barrier()
+        .await
+        .map_err(|r| r.with_context(CONTEXT))?;
+    let state = cluster.state();
     let spec = state
         .readable_spec()
         .filter(|_| state.runs_etcd())
@@ -51,12 +55,12 @@ pub(super) async fn prepare(
             )
         })?;
     features::require(
-        node,
+        cluster,
         CONTEXT,
         requirement(&Command::Upgrade(UpgradeCommand::Finalize)),
     )
     .await?;
-    create::require_control_plane(CONTEXT, node)?;
+    create::require_control_plane(CONTEXT, cluster)?;
     let path = Path::new(&request.bundle);
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err(unusable(format!(
@@ -76,20 +80,20 @@ pub(super) async fn prepare(
 /// A bundle cannot be read, or the cluster is one that khactl does not upgrade.
 pub(crate) async fn plan(
     agent: &Agent,
-    node: &Node,
+    member: &Member,
     request: &v1::UpgradeRequest,
 ) -> Result<UpgradePlan, AgentError> {
-    let (spec, directory) = prepare(node, request).await?;
+    let (spec, directory) = prepare(&member.cluster, request).await?;
     let present = spec.control_plane.bundle.clone().unwrap_or_default();
     let (to, manifest) = open(agent, &directory).await?;
-    if let Some(mut plan) = upgrade::replacement::plan(&node.state(), &to) {
+    if let Some(mut plan) = upgrade::replacement::plan(&member.cluster.state(), &to) {
         plan.blockers
-            .extend(other_hosts(node, &to, &manifest, true).await);
+            .extend(other_hosts(&member.cluster, &to, &manifest, true).await);
         check_binaries(agent, &spec, &mut plan).await;
         return Ok(plan);
     }
     let (from, _) = open(agent, &present).await?;
-    let unfinished = node.state().upgrade_target();
+    let unfinished = member.cluster.state().upgrade_target();
     if Path::new(&present) == Path::new(&directory) && unfinished.is_none() {
         let warnings = vec![format!("the cluster already runs {directory}")];
         return Ok(UpgradePlan {
@@ -99,11 +103,11 @@ pub(crate) async fn plan(
             ..UpgradePlan::default()
         });
     }
-    let status = cluster_status::of_cluster(node).await;
+    let status = cluster_status::of_cluster(member).await;
     let (kubelets, metrics, elsewhere) = tokio::join!(
-        kubelets(node),
-        metrics(node, &spec),
-        other_hosts(node, &to, &manifest, false)
+        kubelets(member),
+        metrics(&member.cluster, &spec),
+        other_hosts(&member.cluster, &to, &manifest, false)
     );
     let evidence = Evidence {
         spec: &spec,
@@ -129,9 +133,13 @@ pub(crate) async fn plan(
     let sizes = status
         .etcd
         .iter()
-        .flat_map(|member| &member.health)
+        .flat_map(|etcd| &etcd.health)
         .map(|health| health.db_bytes);
-    let space_check = work::require_space(CONTEXT, &node.config.data_dir, sizes.max().unwrap_or(0));
+    let space_check = work::require_space(
+        CONTEXT,
+        &member.cluster.config.data_dir,
+        sizes.max().unwrap_or(0),
+    );
     plan.blockers.extend(
         space_check
             .err()
@@ -185,9 +193,9 @@ async fn check_binaries(agent: &Agent, spec: &ValidSpec, plan: &mut UpgradePlan)
 }
 
 /// Each Node's name and kubelet version.
-pub(super) async fn kubelets(node: &Node) -> Result<Vec<(String, String)>, String> {
+pub(super) async fn kubelets(member: &Member) -> Result<Vec<(String, String)>, String> {
     let failed = |why: String| format!("the kubelets' versions cannot be checked: {why}");
-    let api = api(node).await.map_err(|error| failed(error.cause))?;
+    let api = api(member).await.map_err(|error| failed(error.cause))?;
     let nodes = khactl_kube::node::list(&api)
         .await
         .map_err(|error| failed(error.to_string()))?;
@@ -198,7 +206,7 @@ pub(super) async fn kubelets(node: &Node) -> Result<Vec<(String, String)>, Strin
 }
 
 /// The metrics of all API servers, because each counts only its own clients.
-async fn metrics(node: &Node, spec: &ValidSpec) -> Result<String, String> {
+async fn metrics(cluster: &Cluster, spec: &ValidSpec) -> Result<String, String> {
     let read = async |host: &Host| {
         let failed = |why: String| {
             format!(
@@ -207,7 +215,7 @@ async fn metrics(node: &Node, spec: &ValidSpec) -> Result<String, String> {
             )
         };
         let api = api_at(
-            node,
+            cluster,
             SocketAddr::new(host.address, spec.control_plane.api_server.port),
         )
         .await;
@@ -216,7 +224,7 @@ async fn metrics(node: &Node, spec: &ValidSpec) -> Result<String, String> {
             .await
             .map_err(|error| failed(error.to_string()))
     };
-    let (state, mut all) = (node.state(), String::new());
+    let (state, mut all) = (cluster.state(), String::new());
     let servers: Vec<_> = state
         .hosts
         .values()
@@ -230,7 +238,7 @@ async fn metrics(node: &Node, spec: &ValidSpec) -> Result<String, String> {
 
 /// `replaces`: the bundle is to replace that of the upgrade in progress.
 async fn other_hosts(
-    node: &Node,
+    cluster: &Cluster,
     to: &Release,
     manifest: &Manifest,
     replaces: bool,
@@ -242,15 +250,19 @@ async fn other_hosts(
         arch: manifest.arch.clone(),
         bytes: manifest.programs.values().map(|binary| binary.size).sum(),
     };
-    let (state, mut calls) = (node.state(), Vec::new());
+    let (state, mut calls) = (cluster.state(), Vec::new());
     for host in state
         .hosts
         .values()
-        .filter(|host| host.id != node.member.host_id)
+        .filter(|host| host.id != cluster.record.host_id)
     {
         let request = time::within(ANSWER_TIMEOUT, request.clone());
         calls.push(async move {
-            let fault = match node.peer(host.agent_address()).check_bundle(request).await {
+            let fault = match cluster
+                .peer(host.agent_address())
+                .check_bundle(request)
+                .await
+            {
                 Ok(answer) if replaces && !answer.get_ref().follows_replacement => {
                     "its khad cannot replace the bundle of an upgrade; upgrade khactl there first"
                         .to_owned()

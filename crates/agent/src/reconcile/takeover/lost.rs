@@ -19,8 +19,9 @@ use std::time::Duration;
 
 use super::watched_lease::WatchedLease;
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::current_spec::{CurrentSpec, older_specs_in_use};
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 use crate::vip::client::VipClient;
 
@@ -37,9 +38,9 @@ const FAST_POLL_MS_MAX: u64 = 20_000;
 /// The timeout of one request to another agent.
 const PEER_TIMEOUT: Duration = Duration::from_millis(400);
 
-pub(super) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+pub(super) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let watch = Watch {
-        node: Arc::clone(node),
+        member: Arc::clone(member),
         spec: CurrentSpec::default(),
         vip: VipClient::new(&agent.config.vip_socket()),
         leases: ELECTING.map(Watched::of),
@@ -91,7 +92,7 @@ struct Inputs<'a> {
 }
 
 struct Watch {
-    node: Arc<Node>,
+    member: Arc<Member>,
     /// The active spec, parsed once per revision.
     spec: CurrentSpec,
     vip: VipClient,
@@ -113,7 +114,7 @@ impl Watch {
 
     /// Returns the delay until the next poll.
     async fn poll(&mut self) -> Duration {
-        if self.node.membership.removed().is_some() {
+        if self.member.membership.removed().is_some() {
             return POLL_INTERVAL;
         }
         let asked_ms = time::boot_ms();
@@ -124,11 +125,12 @@ impl Watch {
         let peers = fact.measured.peers.iter();
         let silent = peers.filter(|peer| u64::from(peer.silent_ms) >= SUSPECT_MS);
         let silent: BTreeSet<u64> = silent.map(|peer| peer.host_id).collect();
-        self.node
+        self.member
+            .views
             .silent_hosts
             .send_if_modified(|known| std::mem::replace(known, silent.clone()) != silent);
         // A host without a leading component has no Lease to clear, and may be silent legitimately.
-        let armed = self.node.fences.armed();
+        let armed = self.member.fences.armed();
         let leads = |id: u64| {
             armed
                 .get(&id)
@@ -150,11 +152,11 @@ impl Watch {
         if told_ms < self.recheck_at_ms {
             return POLL_INTERVAL;
         }
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         // With an older revision's election timing, a Lease could be cleared too early.
         let spec = self.spec.active(&state);
         let runs = state
-            .host_by_id(self.node.member.host_id)
+            .host_by_id(self.member.cluster.record.host_id)
             .is_some_and(|host| host.role == Role::ControlPlane);
         let managed = spec.filter(|spec| runs && spec.control_plane.mode == Mode::Managed);
         let Some(spec) = managed else {
@@ -188,13 +190,14 @@ impl Watch {
         for watched in &mut self.leases {
             let lease_read_ms = time::boot_ms();
             let port = inputs.spec.balancer.port;
-            deciding |= match watched.lease.read(&self.node, port).await {
+            deciding |= match watched.lease.read(&self.member.cluster, port).await {
                 Ok(Some(read)) => {
                     let holder = read.lease.holder_host();
                     let host = holder.and_then(|machine| inputs.state.host_on(machine));
                     match host.filter(|host| self.suspects.contains(&host.id)) {
                         Some(lost) => {
-                            try_clear(&self.node, inputs, lost, watched, &read, lease_read_ms).await
+                            try_clear(&self.member, inputs, lost, watched, &read, lease_read_ms)
+                                .await
                         }
                         None => false,
                     }
@@ -221,7 +224,7 @@ fn until_suspected(silent_ms: impl Iterator<Item = u32>) -> Duration {
 
 /// Clears the Lease if the lost host's self-fencing has killed the holder. Returns whether a decision is pending.
 async fn try_clear(
-    node: &Node,
+    member: &Member,
     inputs: &Inputs<'_>,
     lost: &Host,
     watched: &mut Watched,
@@ -230,9 +233,9 @@ async fn try_clear(
 ) -> bool {
     let component = watched.component;
     // A partitioned leader is not notified that it lost the leadership, and its epoch may be stale.
-    let leads = node.raft_view().leading;
+    let leads = member.cluster.raft_view().leading;
     let peer_silences = if leads {
-        collect_silences(node, inputs, lost).await
+        collect_silences(&member.cluster, inputs, lost).await
     } else {
         BTreeMap::new()
     };
@@ -242,7 +245,7 @@ async fn try_clear(
         state: inputs.state,
         component,
         history: watched.lease.history(),
-        armed: &node.fences.armed(),
+        armed: &member.fences.armed(),
         peer_silences: &peer_silences,
         lease_read_ms,
     });
@@ -262,7 +265,7 @@ async fn try_clear(
             return false;
         }
     };
-    if let Err(error) = confirm(node, inputs).await {
+    if let Err(error) = confirm(&member.cluster, inputs).await {
         tracing::debug!(%component, host, holder, error, "a lost host's Lease was not cleared yet");
         return true;
     }
@@ -280,10 +283,10 @@ async fn try_clear(
 }
 
 /// Confirms with a linearizable read that the decision used the current lease membership, not that of a deposed leader.
-async fn confirm(node: &Node, inputs: &Inputs<'_>) -> Result<(), String> {
-    let confirmed = tokio::time::timeout(PEER_TIMEOUT, node.raft.linearizable()).await;
+async fn confirm(cluster: &Cluster, inputs: &Inputs<'_>) -> Result<(), String> {
+    let confirmed = tokio::time::timeout(PEER_TIMEOUT, cluster.raft.linearizable()).await;
     match confirmed {
-        Ok(Ok(_)) if node.state().lease == inputs.state.lease => Ok(()),
+        Ok(Ok(_)) if cluster.state().lease == inputs.state.lease => Ok(()),
         Ok(Ok(_)) => Err("the lease's members have changed".to_owned()),
         Ok(Err(error)) => Err(chain(&error)),
         Err(_) => Err("a majority of the agents did not respond in time".to_owned()),
@@ -293,11 +296,11 @@ async fn confirm(node: &Node, inputs: &Inputs<'_>) -> Result<(), String> {
 /// Collects how long each member has had no contact with `lost`. The other members are queried only once the local khavip's value
 /// reaches `SILENCE_MS`.
 async fn collect_silences(
-    node: &Node,
+    cluster: &Cluster,
     inputs: &Inputs<'_>,
     lost: &Host,
 ) -> BTreeMap<u64, PeerSilence> {
-    let own_id = node.member.host_id;
+    let own_id = cluster.record.host_id;
     let mut peer_silences = BTreeMap::new();
     let VipSample {
         fact,
@@ -320,7 +323,7 @@ async fn collect_silences(
         .collect();
     let queries = others
         .into_iter()
-        .map(|host| async move { (host.id, query_silence(node, host, lost.id).await) });
+        .map(|host| async move { (host.id, query_silence(cluster, host, lost.id).await) });
     let answers = join_all(queries).await;
     peer_silences.extend(
         answers
@@ -331,9 +334,9 @@ async fn collect_silences(
 }
 
 /// Queries how long `host` has had no contact with the suspected host.
-async fn query_silence(node: &Node, host: &Host, lost: u64) -> Option<PeerSilence> {
+async fn query_silence(cluster: &Cluster, host: &Host, lost: u64) -> Option<PeerSilence> {
     let asked_ms = time::boot_ms();
-    let answer = node
+    let answer = cluster
         .peer(host.agent_address())
         .vip_view(time::within(PEER_TIMEOUT, v1::VipViewRequest {}))
         .await

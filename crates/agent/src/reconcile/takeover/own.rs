@@ -20,7 +20,7 @@ use super::machine;
 use super::watched_lease::WatchedLease;
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 /// How often the Lease is read while the local process is or may be the leader. Until its identity is known, no other host can clear
@@ -38,10 +38,10 @@ const GIVE_UP_MS: u64 = 10_000;
 type ProcessKey = (u32, u64);
 
 /// Starts the task of one component.
-pub(super) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, component: ComponentName) {
+pub(super) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, component: ComponentName) {
     let mut watcher = OwnLeaseWatcher {
         agent: Arc::clone(agent),
-        node: Arc::clone(node),
+        member: Arc::clone(member),
         component,
         machine: machine(),
         spec: CurrentSpec::default(),
@@ -68,7 +68,7 @@ pub(super) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, component: ComponentNa
 
 struct OwnLeaseWatcher {
     agent: Arc<Agent>,
-    node: Arc<Node>,
+    member: Arc<Member>,
     component: ComponentName,
     machine: String,
     /// The active spec, parsed once per revision.
@@ -158,7 +158,11 @@ impl OwnLeaseWatcher {
     async fn poll_lease(&mut self) {
         let Some(current) = self.current else { return };
         let Some(spec) = self.spec() else { return };
-        let read = match self.lease.read_cached(&self.node, spec.balancer.port).await {
+        let read = match self
+            .lease
+            .read_cached(&self.member.cluster, spec.balancer.port)
+            .await
+        {
             Ok(Some(read)) => read,
             Ok(None) => return,
             Err(error) => {
@@ -181,24 +185,28 @@ impl OwnLeaseWatcher {
         // Check after the read: if the process is still running, the holder cannot be a later process.
         let process = self.process();
         if let Some(process) = process.filter(|found| found.running && key(found) == current) {
-            let identities = &self.node.identities;
+            let identities = &self.member.identities;
             identities.seen(self.component, &process, &read.lease.holder);
         }
     }
 
     /// Kills the running process if another machine's has taken over. Otherwise both would act until its renew deadline passes.
     async fn kill_stale_leader(&mut self, current: ProcessKey, spec: &ValidSpec) {
-        let state = self.node.state();
-        let Some(host) = state.host_by_id(self.node.member.host_id) else {
+        let state = self.member.cluster.state();
+        let Some(host) = state.host_by_id(self.member.cluster.record.host_id) else {
             return;
         };
-        let armed = self.node.fences.armed();
+        let armed = self.member.fences.armed();
         if attribution_blocker(spec, self.component, host, &self.machine, &state, &armed).is_some()
         {
             return;
         }
         // The API server's cache may predate this process's acquisition of the Lease.
-        let Ok(Some(read)) = self.lease.read(&self.node, spec.balancer.port).await else {
+        let Ok(Some(read)) = self
+            .lease
+            .read(&self.member.cluster, spec.balancer.port)
+            .await
+        else {
             return;
         };
         if !self
@@ -258,15 +266,18 @@ impl OwnLeaseWatcher {
     }
 
     async fn attempt(&mut self, spec: &ValidSpec, dead: ProcessKey) -> Result<Outcome, String> {
-        let read = self.lease.read(&self.node, spec.balancer.port).await?;
+        let read = self
+            .lease
+            .read(&self.member.cluster, spec.balancer.port)
+            .await?;
         // Check after the read, so that any process that acquired the Lease earlier is either seen here or has exited too. A starting
         // process may already be running. Query it first, because processes move from starting to running.
         let starting = self.agent.processes.starting(self.component);
         let next = self
             .process()
             .filter(|process| process.running && key(process) != dead);
-        let state = self.node.state();
-        let Some(host) = state.host_by_id(self.node.member.host_id) else {
+        let state = self.member.cluster.state();
+        let Some(host) = state.host_by_id(self.member.cluster.record.host_id) else {
             return Err("this host is not in the cluster's state".to_owned());
         };
         let verdict = evaluate_own_exit(&OwnExit {
@@ -274,7 +285,7 @@ impl OwnLeaseWatcher {
             component: self.component,
             state: &state,
             host,
-            armed: &self.node.fences.armed(),
+            armed: &self.member.fences.armed(),
             machine: &self.machine,
             history: self.lease.history(),
             next_started_ms: starting.or(next.map(|process| process.started_at_ms)),
@@ -295,12 +306,12 @@ impl OwnLeaseWatcher {
 
     /// This host's effective spec. `None` unless it is a member of a cluster in managed mode.
     fn spec(&mut self) -> Option<Arc<ValidSpec>> {
-        if self.node.membership.removed().is_some() {
+        if self.member.membership.removed().is_some() {
             return None;
         }
-        let state = self.node.state();
+        let state = self.member.cluster.state();
         self.spec
-            .on_host(&state, self.node.member.host_id)
+            .on_host(&state, self.member.cluster.record.host_id)
             .map(|(_, spec)| spec)
             .filter(|spec| spec.control_plane.mode == Mode::Managed)
     }

@@ -6,7 +6,7 @@ use khactl_model::component::ComponentName;
 use khactl_plan::failover::takeover::LeaseHistory;
 
 use super::client;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time;
 
 /// A Lease's client and observation history.
@@ -38,32 +38,32 @@ impl WatchedLease {
     /// Reads the Lease through the balancer on `port`, and records the observation. `None` if the Lease does not exist.
     pub(super) async fn read(
         &mut self,
-        node: &Node,
+        cluster: &Cluster,
         port: u16,
     ) -> Result<Option<ReadLease>, String> {
-        self.fetch(node, port, false).await
+        self.fetch(cluster, port, false).await
     }
 
     /// Like `read`, but from the API server's cache, for callers that only need the holder's name. A write may be observed late, but
     /// never early.
     pub(super) async fn read_cached(
         &mut self,
-        node: &Node,
+        cluster: &Cluster,
         port: u16,
     ) -> Result<Option<ReadLease>, String> {
-        self.fetch(node, port, true).await
+        self.fetch(cluster, port, true).await
     }
 
     async fn fetch(
         &mut self,
-        node: &Node,
+        cluster: &Cluster,
         port: u16,
         cached: bool,
     ) -> Result<Option<ReadLease>, String> {
         // A client that failed is recreated, because its certificate may have been renewed.
         let mut client = match self.client.take() {
             Some(client) => client,
-            None => client(node, self.component, port)
+            None => client(cluster, self.component, port)
                 .await
                 .map_err(|error| chain(&error))?,
         };

@@ -12,26 +12,27 @@ use super::{actor, changed, checks, revisions};
 use crate::error::AgentError;
 use crate::pki::api_client::api;
 use crate::pki::issue;
+use crate::state::cluster::Cluster;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::manifests;
-use crate::state::node::Node;
+use crate::state::member::Member;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-pub(super) async fn run(node: &Node) {
+pub(super) async fn run(member: &Member) {
     let mut current = CurrentSpec::default();
     let mut stored = None;
     loop {
-        let seen = revisions(node);
+        let seen = revisions(&member.cluster);
         let mut delay = POLL_INTERVAL;
-        if let Some(spec) = current.active(&node.state()) {
+        if let Some(spec) = current.active(&member.cluster.state()) {
             let has_dns = spec
                 .addons
                 .coredns
                 .as_ref()
                 .is_some_and(|addon| addon.enabled);
             let nodes = if has_dns {
-                count_nodes(node).await
+                count_nodes(member).await
             } else {
                 Some(0)
             };
@@ -39,30 +40,38 @@ pub(super) async fn run(node: &Node) {
                 delay = checks::survey_interval(count);
             }
             let inputs = Some((seen, nodes.map(|count| count.min(2))));
-            if stored != inputs && store_all(node, &spec, nodes).await {
+            if stored != inputs && store_all(member, &spec, nodes).await {
                 stored = inputs;
             }
         }
-        let _ = tokio::time::timeout(delay, changed(node, seen)).await;
+        let _ = tokio::time::timeout(delay, changed(&member.cluster, seen)).await;
     }
 }
 
 /// `None` while the API does not answer.
-async fn count_nodes(node: &Node) -> Option<usize> {
-    let nodes = node::list(&api(node).await.ok()?).await.ok()?;
+async fn count_nodes(member: &Member) -> Option<usize> {
+    let nodes = node::list(&api(member).await.ok()?).await.ok()?;
     Some(nodes.iter().filter(|node| node.counts_for_spread()).count())
 }
 
 /// Returns whether every set was stored.
-async fn store_all(node: &Node, spec: &ClusterSpec, nodes: Option<usize>) -> bool {
+async fn store_all(member: &Member, spec: &ClusterSpec, nodes: Option<usize>) -> bool {
     let (mut problems, mut advisories) = (Vec::new(), Vec::new());
     for name in [KUBEADM, KUBE_PROXY, COREDNS] {
-        let exists = node.state().manifests.sets.contains_key(name);
+        let exists = member.cluster.state().manifests.sets.contains_key(name);
         // Without the number of Nodes a stored CoreDNS would lose its spread, and restart.
         if (name == KUBEADM && !exists) || (name == COREDNS && exists && nodes.is_none()) {
             continue;
         }
-        match store(node, &actor(node), name, spec, nodes.unwrap_or(0)).await {
+        match store(
+            &member.cluster,
+            &actor(&member.cluster.record),
+            name,
+            spec,
+            nodes.unwrap_or(0),
+        )
+        .await
+        {
             Ok(advisory) => advisories.extend(advisory),
             Err(error) => problems.push(Problem {
                 code: codes::ADDON_NOT_STORED.to_owned(),
@@ -73,7 +82,7 @@ async fn store_all(node: &Node, spec: &ClusterSpec, nodes: Option<usize>) -> boo
         }
     }
     let complete = problems.is_empty();
-    node.workloads.leader.send_modify(|view| {
+    member.workloads.leader.send_modify(|view| {
         view.problems.insert("builtin", problems);
         view.advisories.insert("builtin", advisories);
     });
@@ -85,13 +94,13 @@ async fn store_all(node: &Node, spec: &ClusterSpec, nodes: Option<usize>) -> boo
 /// # Errors
 /// The state machine rejects the set, or there is no quorum.
 pub(crate) async fn store(
-    node: &Node,
+    cluster: &Cluster,
     actor: &str,
     name: &str,
     spec: &ClusterSpec,
     nodes: usize,
 ) -> Result<Option<Problem>, AgentError> {
-    let state = node.state();
+    let state = cluster.state();
     let ca_pem = &state
         .trusted_pem(Key::Kubernetes)
         .ok_or_else(|| issue::missing_from_state("kubernetes"))?;
@@ -113,7 +122,7 @@ pub(crate) async fn store(
         )
     })?;
     manifests::store(
-        node,
+        cluster,
         actor,
         name,
         rendered.package,

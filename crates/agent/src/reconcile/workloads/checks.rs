@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::pki::api_client::api;
 use crate::state::current_spec::CurrentSpec;
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const APPROVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -23,16 +23,16 @@ pub(super) fn survey_interval(nodes: usize) -> Duration {
 }
 
 /// Active once the first worker token has been created. Until then khactl leaves certificate requests alone.
-pub(super) async fn approve_certificates(node: &Node) {
+pub(super) async fn approve_certificates(member: &Member) {
     let (mut approver, mut current) = (Approver::default(), CurrentSpec::default());
     loop {
         time::pause(APPROVE_INTERVAL).await;
-        let state = node.state();
+        let state = member.cluster.state();
         let spec = current
             .active(&state)
             .filter(|_| state.manifests.sets.contains_key(KUBEADM));
         let Some(spec) = spec else { continue };
-        let Ok(api) = api(node).await else { continue };
+        let Ok(api) = api(member).await else { continue };
         let reserved = || Reserved::new(&spec, &state);
         match approver.pass(&api, reserved, time::boot_ms()).await {
             Ok(names) if names.is_empty() => {}
@@ -41,26 +41,26 @@ pub(super) async fn approve_certificates(node: &Node) {
             }
             Err(error) => tracing::debug!(%error, "certificate requests were not read"),
         }
-        node.workloads.leader.send_modify(|view| {
+        member.workloads.leader.send_modify(|view| {
             view.problems.insert("serving", approver.problems());
         });
     }
 }
 
-pub(super) async fn survey(node: &Node) {
+pub(super) async fn survey(member: &Member) {
     let (mut debounce, mut current) = (Debounce::default(), CurrentSpec::default());
     let mut interval = survey_interval(0);
     loop {
         time::pause(interval).await;
-        let Ok(api) = api(node).await else { continue };
+        let Ok(api) = api(member).await else { continue };
         let findings = health::check_cluster(&api).await.unwrap_or_default();
         let nodes = node::list(&api).await.unwrap_or_default();
         interval = survey_interval(nodes.len());
-        let state = node.state();
+        let state = member.cluster.state();
         let Some(spec) = current.of(&state) else {
             continue;
         };
-        node.workloads.leader.send_modify(|view| {
+        member.workloads.leader.send_modify(|view| {
             view.problems.insert("survey", debounce.confirm(findings));
             view.advisories.insert(
                 "survey",
@@ -71,19 +71,20 @@ pub(super) async fn survey(node: &Node) {
 }
 
 /// Runs on every host with an API server.
-pub(super) async fn reach_services(node: &Node) {
+pub(super) async fn reach_services(member: &Member) {
     let (mut debounce, mut current) = (Debounce::default(), CurrentSpec::default());
     let mut interval = REACH_INTERVAL;
     loop {
         time::pause(interval).await;
-        let state = node.state();
-        let host = node
+        let state = member.cluster.state();
+        let host = member
+            .cluster
             .host()
             .filter(|host| host.role == Role::ControlPlane && host.removal.is_none());
         let mut findings = Vec::new();
         if let Some(host) = host.filter(|_| state.runs_etcd())
             && let Some((_, spec)) = current.on_host(&state, host.id)
-            && let Ok(api) = api(node).await
+            && let Ok(api) = api(member).await
         {
             let checked = health::check_host(&api, &host.name, health::routes_to_endpoints(&spec));
             findings = checked.await.unwrap_or_default();
@@ -93,7 +94,8 @@ pub(super) async fn reach_services(node: &Node) {
         } else {
             REACH_RETRY_INTERVAL
         };
-        node.workloads
+        member
+            .workloads
             .host_problems
             .send_replace(debounce.confirm(findings));
     }

@@ -15,7 +15,8 @@ use crate::error::AgentError;
 use crate::pki::api_client::api;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::manifests;
-use crate::state::node::Node;
+use crate::state::member::Member;
+use crate::state::workloads::Workloads;
 use crate::time;
 
 /// The interval between drift checks.
@@ -25,29 +26,29 @@ const RETRY_MS: u64 = 200;
 /// Deleted sets whose last report is kept for the command that waits for it.
 const DELETED_MAX: usize = 16;
 
-pub(super) async fn run(node: &Node) {
+pub(super) async fn run(member: &Member) {
     let (mut names, mut loops) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
-        let seen = revisions(node);
-        for name in node.state().manifests.sets.keys() {
+        let seen = revisions(&member.cluster);
+        for name in member.cluster.state().manifests.sets.keys() {
             if names.insert(name.clone()) {
-                loops.push(keep_applied(node, name.clone()));
+                loops.push(keep_applied(member, name.clone()));
             }
         }
         tokio::select! {
             Some(name) = loops.next() => drop(names.remove(&name)),
-            () = changed(node, seen) => {}
+            () = changed(&member.cluster, seen) => {}
         }
     }
 }
 
 /// Returns `name` once the set is deleted.
-async fn keep_applied(node: &Node, name: String) -> String {
+async fn keep_applied(member: &Member, name: String) -> String {
     let (mut reconciler, mut spec) = (Reconciler::default(), CurrentSpec::default());
     let (mut drift_at_ms, mut retry_ms) = (0, RETRY_MS);
     loop {
-        let seen = revisions(node);
-        let state = node.state();
+        let seen = revisions(&member.cluster);
+        let state = member.cluster.state();
         if !state.manifests.sets.contains_key(&name) {
             return name;
         }
@@ -56,7 +57,15 @@ async fn keep_applied(node: &Node, name: String) -> String {
             .is_some_and(|spec| spec.addons.take_over);
         let cycle = async {
             let check_drift = time::boot_ms() >= drift_at_ms;
-            let settled = pass(node, state, &name, &mut reconciler, take_over, check_drift).await;
+            let settled = pass(
+                member,
+                state,
+                &name,
+                &mut reconciler,
+                take_over,
+                check_drift,
+            )
+            .await;
             if check_drift {
                 drift_at_ms = time::boot_ms() + DRIFT_MS;
             }
@@ -75,14 +84,14 @@ async fn keep_applied(node: &Node, name: String) -> String {
         tokio::select! {
             () = cycle => {}
             // Cancel the pass, because its desired state is outdated.
-            () = changed(node, seen) => (drift_at_ms, retry_ms) = (0, RETRY_MS),
+            () = changed(&member.cluster, seen) => (drift_at_ms, retry_ms) = (0, RETRY_MS),
         }
     }
 }
 
 /// Returns whether the set has settled, with nothing to retry soon.
 async fn pass(
-    node: &Node,
+    member: &Member,
     state: std::sync::Arc<ClusterState>,
     name: &str,
     reconciler: &mut Reconciler,
@@ -92,21 +101,21 @@ async fn pass(
     let set = &state.manifests.sets[name];
     if !set.retired.is_empty() {
         // Only a leader that still has its quorum deletes anything.
-        node.barrier().await?;
+        member.cluster.barrier().await?;
     }
     let done = reconciler
         .pass(&Pass {
-            api: &api(node).await?,
+            api: &api(member).await?,
             manifests: &state.manifests,
             name,
             set,
-            open: &|| manifests::open(node, name, set),
+            open: &|| manifests::open(&member.cluster, name, set),
             take_over,
             check_drift,
             now_ms: time::boot_ms(),
         })
         .await;
-    let settled = publish(node, &state, name, set, reconciler);
+    let settled = publish(&member.workloads, &state, name, set, reconciler);
     // A log entry has room for this many of the longest names.
     for objects in done.chunks(500) {
         let forget = ManifestCommand::Forget {
@@ -114,14 +123,16 @@ async fn pass(
             revision: set.revision,
             objects: objects.to_vec(),
         };
-        node.propose_here(&actor(node), Command::Manifests(forget))
+        member
+            .cluster
+            .propose_here(&actor(&member.cluster.record), Command::Manifests(forget))
             .await?;
     }
     Ok(settled)
 }
 
 fn publish(
-    node: &Node,
+    workloads: &Workloads,
     state: &ClusterState,
     name: &str,
     set: &ManifestSet,
@@ -129,7 +140,7 @@ fn publish(
 ) -> bool {
     let report = reconciler.report(set);
     let settled = !report.iter().any(|object| object.state.is_open());
-    node.workloads.leader.send_modify(|view| {
+    workloads.leader.send_modify(|view| {
         let before = view.sets.get(name).map_or(&[][..], |(_, objects)| objects);
         let notable = [ObjectState::Failed, ObjectState::Pruned, ObjectState::Released];
         for now in report.iter().filter(|now| notable.contains(&now.state)) {

@@ -10,7 +10,7 @@ use reqwest::{Certificate, Client};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-use crate::state::node::Node;
+use crate::state::member::Member;
 use crate::time;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,17 +85,17 @@ impl Receivers {
     }
 
     /// Sends each receiver what is due, unless it waits for a retry. Returns whether any has accepted something.
-    pub(super) async fn deliver(&mut self, node: &Node) -> bool {
+    pub(super) async fn deliver(&mut self, member: &Member) -> bool {
         let accepted = join_all(
             self.all
                 .iter_mut()
-                .map(|receiver| receiver.deliver(node, &self.spec.ca_file)),
+                .map(|receiver| receiver.deliver(member, &self.spec.ca_file)),
         )
         .await;
         let undelivered = self.all.iter().filter_map(|receiver| {
             Some(Problem {
                 code: codes::ALERTS_UNDELIVERED.to_owned(),
-                host: node.member.host_name.clone(),
+                host: member.cluster.record.host_name.clone(),
                 text: format!(
                     "alerts cannot be delivered to {}: {}",
                     receiver.field,
@@ -105,7 +105,8 @@ impl Receivers {
                     .to_owned(),
             })
         });
-        node.monitoring
+        member
+            .monitoring
             .undelivered
             .send_replace(undelivered.collect());
         accepted.contains(&true)
@@ -113,9 +114,9 @@ impl Receivers {
 }
 
 impl Receiver {
-    async fn deliver(&mut self, node: &Node, ca_file: &str) -> bool {
+    async fn deliver(&mut self, member: &Member, ca_file: &str) -> bool {
         let now_ms = time::wall_ms();
-        let due = node
+        let due = member
             .monitoring
             .alerts
             .borrow()
@@ -129,16 +130,16 @@ impl Receiver {
         }
         let alerts: Vec<Value> = due
             .iter()
-            .map(|alert| self.describe(alert, &node.member.cluster_name, now_ms))
+            .map(|alert| self.describe(alert, &member.cluster.record.cluster_name, now_ms))
             .collect();
         let body = if self.is_alertmanager {
             json!(alerts)
         } else {
-            json!({"cluster": node.member.cluster_name, "sender": node.member.host_name, "alerts": alerts})
+            json!({"cluster": member.cluster.record.cluster_name, "sender": member.cluster.record.host_name, "alerts": alerts})
         };
-        let body = node
+        let body = member
             .monitoring
-            .redactor(&node.state())
+            .redactor(&member.cluster.state())
             .json(&body.to_string());
         self.error = post(&self.url, ca_file, body).await.err();
         if let Some(error) = &self.error {
@@ -148,7 +149,8 @@ impl Receiver {
             self.failures += 1;
         } else {
             self.failures = 0;
-            node.monitoring
+            member
+                .monitoring
                 .alerts
                 .send_modify(|ledger| ledger.confirm(&self.id, &due, now_ms));
         }

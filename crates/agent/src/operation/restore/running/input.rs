@@ -13,7 +13,7 @@ use crate::backup::rebuild::Data;
 use crate::error::AgentError;
 use crate::operation::progress::Progress;
 use crate::state::agent::Agent;
-use crate::state::node::Node;
+use crate::state::cluster::Cluster;
 use crate::time;
 
 /// Data that this cluster's API servers can serve.
@@ -28,7 +28,7 @@ pub(super) struct Input {
 /// Reads and checks the source of a request. Only a temporary directory is written.
 pub(super) async fn load(
     agent: &Agent,
-    node: &Node,
+    cluster: &Cluster,
     spec: &ValidSpec,
     request: &v1::RestoreRequest,
     progress: &Progress<'_>,
@@ -42,9 +42,9 @@ pub(super) async fn load(
                 "omit `--to-time` and `--to-revision`",
             ));
         }
-        return load_replaced(agent, node, spec, &directory, progress).await;
+        return load_replaced(agent, cluster, spec, &directory, progress).await;
     }
-    let verified = verify(agent, Some(node), request, progress).await?;
+    let verified = verify(agent, Some(cluster), request, progress).await?;
     require_compatible(&verified, spec)?;
     Ok(Input {
         encryption: verified.contents.encryption()?,
@@ -55,12 +55,12 @@ pub(super) async fn load(
 
 async fn load_replaced(
     agent: &Agent,
-    node: &Node,
+    cluster: &Cluster,
     spec: &ValidSpec,
     directory: &Path,
     progress: &Progress<'_>,
 ) -> Result<Input, AgentError> {
-    let open = Box::pin(replaced::open(agent, node, spec, directory));
+    let open = Box::pin(replaced::open(agent, cluster, spec, directory));
     let found = progress
         .during(VERIFY, &ProgressText::default(), open)
         .await?;
@@ -83,7 +83,7 @@ async fn load_replaced(
     }
     let described = format!(
         "cluster {} as of {} (revision {})",
-        node.member.cluster_name,
+        cluster.record.cluster_name,
         time::utc_text(found.at_ms),
         found.data.snapshot_revision
     );

@@ -1,162 +1,89 @@
-//! A running member: Raft, the connections to the other agents, and the leader's in-memory state.
+//! A member's handle on the cluster: Raft, the connections to the other agents, and the leader's in-memory state.
 //!
-//! Every change to the replicated state goes through [`Node::propose`], which forwards it if another host is the leader.
+//! Every change to the replicated state goes through [`Cluster::propose`], which forwards it if another host is the leader.
 
 use khactl_errors::{chain, codes};
 use khactl_model::command::{Command, Entry};
-use khactl_model::facts::HostReport;
 use khactl_model::state::{ClusterState, Host};
-use khactl_model::status::Problem;
 use khactl_proto::entry;
 use khactl_proto::v1::{self, peer_client::PeerClient};
 use khactl_raft::{Raft, Replica};
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
 
 use crate::config::Config;
 use crate::error::AgentError;
 use crate::net::Peers;
 use crate::state::addresses::Announced;
-use crate::state::backup::BackupView;
 use crate::state::features;
-use crate::state::fences::Fences;
-use crate::state::identities::Identities;
 use crate::state::machine::ClusterMachine;
-use crate::state::member::Member;
-use crate::state::monitoring::Monitoring;
-use crate::state::removal::MembershipStatus;
+use crate::state::member_record::MemberRecord;
 use crate::state::reports::Reports;
 use crate::state::sealing::SealingKeys;
-use crate::state::unready::Unready;
-use crate::state::views::{AgentCertificate, EtcdView, HostView, LeaderView, RaftView, VipView};
-use crate::state::workloads::Workloads;
+use crate::state::views::RaftView;
 use crate::time;
 use khactl_pki::SealingKey;
 
 /// How long a change may wait for a leader.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A running member.
+/// Reads and changes the replicated state, and connects to the other agents.
 #[derive(Debug)]
-pub struct Node {
+pub struct Cluster {
     /// The agent's configuration.
     pub config: Arc<Config>,
     /// This host's membership record.
-    pub member: Member,
+    pub record: MemberRecord,
     pub raft: Raft,
     /// The local replica of the cluster state.
-    pub machine: Arc<Replica<ClusterMachine>>,
+    pub replica: Arc<Replica<ClusterMachine>>,
     /// Connections to the other agents.
     pub peers: Arc<Peers>,
     /// The keys that unseal the CA keys and other secrets.
     pub sealing_keys: SealingKeys,
     /// The host reports that this leader has received.
     reports: Mutex<Reports>,
-    /// The fencing state that the hosts have reported.
-    pub fences: Fences,
-    /// The hosts whose API server fails its readiness probe, according to the leader.
-    pub unready: Unready,
-    /// The Lease holder identities of the local processes.
-    pub identities: Identities,
-    /// The Kubernetes API client, and the latest observations made with it.
-    pub workloads: Workloads,
-    /// The host loop's latest observation.
-    pub host_view: watch::Sender<HostView>,
-    /// The leader loop's latest observation.
-    pub leader_view: watch::Sender<LeaderView>,
-    /// The etcd loop's latest observation.
-    pub etcd_view: watch::Sender<EtcdView>,
-    /// The VIP loop's latest observation.
-    pub vip_view: watch::Sender<VipView>,
-    /// The IDs of the hosts from which khavip has received nothing for most of a second.
-    pub silent_hosts: watch::Sender<BTreeSet<u64>>,
-    /// Why the bundle that the spec names is not on this host yet; none while it is there.
-    pub bundle_problem: watch::Sender<Option<Problem>>,
-    /// The directory of the bundle of the upgrade in progress, once this host has verified it.
-    pub next_bundle: watch::Sender<String>,
-    /// The progress of the leader's rotation task; empty if there is none.
-    pub rotation_task: watch::Sender<String>,
-    /// The steps of this host's own operation that only it can check, each with what it waits for.
-    pub own_steps: watch::Sender<BTreeMap<String, Option<String>>>,
-    /// Why this host's new address is not recorded yet; `None` while it is not moving.
-    pub moving: watch::Sender<Option<Problem>>,
     /// The new addresses of other hosts that are not recorded yet.
     pub announced: Arc<Announced>,
-    /// The agent's own certificate.
-    pub leaf: watch::Sender<AgentCertificate>,
-    /// Wakes the host loop.
-    pub changed: Notify,
-    /// Wakes the VIP loop.
-    pub vip_changed: Notify,
-    /// Wakes the leader loop.
-    pub cluster_changed: Notify,
     /// A linearizable read has succeeded since this start (docs/lease.md, A8).
     pub confirmed: AtomicBool,
-    /// Whether this host is still a member of the cluster.
-    pub membership: MembershipStatus,
     /// Held while a removal is validated and started, so that the next validation accounts for it.
     pub removing: tokio::sync::Mutex<()>,
-    pub backup: BackupView,
-    /// Events, alerts and problems.
-    pub monitoring: Monitoring,
     /// When the cluster was restored on a clean host, according to this agent's certificate; 0 if never.
     pub restored_at_ms: i64,
 }
 
-impl Node {
+impl Cluster {
     /// `raft` must already be running.
     pub fn new(
         config: Arc<Config>,
-        member: Member,
+        record: MemberRecord,
         raft: Raft,
-        machine: Arc<Replica<ClusterMachine>>,
+        replica: Arc<Replica<ClusterMachine>>,
         peers: Arc<Peers>,
         sealing: SealingKey,
         restored_at_ms: i64,
     ) -> Self {
         Self {
-            monitoring: Monitoring::load(&config),
             config,
-            member,
+            record,
             raft,
-            machine,
+            replica,
             peers,
             sealing_keys: SealingKeys::new(sealing),
             reports: Mutex::default(),
-            fences: Fences::default(),
-            unready: Unready::default(),
-            identities: Identities::default(),
-            workloads: Workloads::default(),
-            host_view: watch::channel(HostView::default()).0,
-            leader_view: watch::channel(LeaderView::default()).0,
-            etcd_view: watch::Sender::default(),
-            vip_view: watch::channel(VipView::default()).0,
-            silent_hosts: watch::Sender::default(),
-            bundle_problem: watch::channel(None).0,
-            next_bundle: watch::Sender::default(),
-            rotation_task: watch::Sender::default(),
-            leaf: watch::channel(AgentCertificate::default()).0,
-            moving: watch::Sender::default(),
             announced: Arc::default(),
-            own_steps: watch::Sender::default(),
-            changed: Notify::new(),
-            vip_changed: Notify::new(),
-            cluster_changed: Notify::new(),
             confirmed: AtomicBool::new(false),
-            membership: MembershipStatus::default(),
             removing: tokio::sync::Mutex::default(),
-            backup: BackupView::default(),
             restored_at_ms,
         }
     }
 
     /// The state as of the last entry that this host applied.
     pub fn state(&self) -> Arc<ClusterState> {
-        self.machine.read(|machine| Arc::clone(machine.state()))
+        self.replica.read(|machine| Arc::clone(machine.state()))
     }
 
     /// The sealing keys, with the cluster's current one active.
@@ -166,21 +93,12 @@ impl Node {
 
     /// This host's record, once its admission has been applied here.
     pub fn host(&self) -> Option<Host> {
-        self.machine
-            .read(|machine| machine.state().host_by_id(self.member.host_id).cloned())
+        self.replica
+            .read(|machine| machine.state().host_by_id(self.record.host_id).cloned())
     }
 
     pub fn reports(&self) -> MutexGuard<'_, Reports> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// On the leader, records a report received at boot time `now_ms`. Returns the hosts whose API servers must get no new connections.
-    pub fn record_report(&self, report: HostReport, now_ms: u64) -> BTreeSet<u64> {
-        let mut reports = self.reports_of_this_term(now_ms);
-        if reports.insert(report, now_ms) {
-            self.cluster_changed.notify_one();
-        }
-        reports.unready(now_ms)
     }
 
     /// The reports, without those of an earlier term. A report can arrive before the leader's loop has noticed the new term.
@@ -196,29 +114,15 @@ impl Node {
     pub fn choose_backup_host(&self, now_ms: u64) -> Option<u64> {
         let reports = self.reports().aged(now_ms);
         let leading = self.raft_view().leading;
-        khactl_plan::maintenance::backup::backup_host(&self.state(), &reports, self.member.host_id)
+        khactl_plan::maintenance::backup::backup_host(&self.state(), &reports, self.record.host_id)
             .filter(|_| leading)
-    }
-
-    /// The time up to which changes have reached a backup target. The leader collects it from the reports and distributes it.
-    pub fn shipped_until_ms(&self) -> Option<i64> {
-        self.reports()
-            .shipped_until_ms()
-            .max(self.backup.shipped_until_ms())
-    }
-
-    /// Records the leader's set of hosts with an unready API server, which is current as of boot time `as_of_ms` or later.
-    pub fn learn_unready(&self, hosts: BTreeSet<u64>, as_of_ms: u64) {
-        if self.unready.learn(hosts, as_of_ms) {
-            self.vip_changed.notify_one();
-        }
     }
 
     /// Raft as this host sees it.
     pub fn raft_view(&self) -> RaftView {
         let status = self.raft.status().borrow().clone();
         // A partitioned leader is not notified, so check when a quorum last acknowledged it.
-        let lease = Duration::from_millis(self.member.raft.election_max_ms);
+        let lease = Duration::from_millis(self.record.raft.election_max_ms);
         let leading = status.is_leader
             && self
                 .raft
@@ -240,7 +144,7 @@ impl Node {
     /// The leader's agent address, if another host is the leader.
     pub fn leader_address(&self) -> Option<SocketAddr> {
         let leader = self.raft.leader()?;
-        (leader.id != self.member.host_id)
+        (leader.id != self.record.host_id)
             .then(|| self.announced.resolve(&self.state(), &leader))
             .flatten()
     }
@@ -342,7 +246,7 @@ impl Node {
         match error {
             // Name this host, or the user would check the disk of the host that forwarded the request.
             khactl_raft::Error::DiskFull { .. } => AgentError {
-                cause: format!("on {}: {}", self.member.host_name, failure.cause),
+                cause: format!("on {}: {}", self.record.host_name, failure.cause),
                 ..failure
             },
             _ => failure,
