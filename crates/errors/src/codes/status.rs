@@ -238,7 +238,7 @@ sections! {
     "KHA33xx: status of upgrades and keys",
     "" {
         OPERATION_HALTED = "KHA3300",
-            "The leader has paused an upgrade or a rotation because a step failed.",
+            "The leader has paused an operation, such as an upgrade or a rotation, because a step failed.",
             "Fix the cause, then resume the [upgrade](upgrades.md#a-failure-after-an-irreversible-step) or [replace its \
              bundle](upgrades.md#replacing-the-bundle), or run `khactl certs continue` for a rotation.";
         AWAITS_FINALIZE = "KHA3301",
