@@ -100,9 +100,9 @@ rules!(
     /// A propose needs the majority of the configuration that it was sent under (P5).
     configuration_at_sending ConfigurationAtSending,
     /// The ballot of an expired lease is retired (P7).
-    dead_ballot DeadBallot,
+    retires_expired_ballot DeadBallot,
     /// A lease that ran out is released (P7).
-    release_of_the_lost ReleaseOfTheLost,
+    releases_expired_lease ReleaseOfTheLost,
     /// A new process takes a new ballot (P10).
     new_ballot NewBallot,
 );

@@ -267,7 +267,7 @@ pub(crate) fn restore(cx: &ClusterCx<'_>) -> Step {
 /// The next step of the running repair, or the beginning of one. It waits for no turn: the damage may be what holds that up.
 pub(crate) fn repair(cx: &ClusterCx<'_>) -> Step {
     let running = recorded(cx, &[OperationKind::Repair]).next();
-    running.map_or_else(|| repair::automatically(cx), |run| next(cx, &run))
+    running.map_or_else(|| repair::choose_host(cx), |run| next(cx, &run))
 }
 
 /// The next step of the running defragmentation, or the beginning of one.

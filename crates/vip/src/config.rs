@@ -445,7 +445,7 @@ mod tests {
             ("fenced", |pushed| pushed.fenced[0].pid = std::process::id()),
             ("fenced", |pushed| pushed.fenced[0].start_ticks = 0),
             ("fenced", |pushed| {
-                pushed.fenced.push(pushed.fenced[0].clone())
+                pushed.fenced.push(pushed.fenced[0].clone());
             }),
         ];
         for (field, corrupt) in cases {

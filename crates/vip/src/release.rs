@@ -1,5 +1,6 @@
-//! One-shot cleanup commands. khad runs `khavip release` after a khavip has died (K2 to K5), so that other hosts need not wait for its
-//! lease to expire. `khavip gate remove` removes all of khavip's kernel state.
+//! One-shot cleanup commands. khad runs `khavip release` after a khavip has died (rules K2 to K5 in docs/lease.md), so that other hosts
+//! need not wait for its lease to expire. `khavip gate remove` removes all of khavip's kernel state, including the gate: the packet
+//! filter for the VIP's traffic. A running khavip releases the VIP in `crates/lease/src/proposer/release.rs`.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -22,7 +23,7 @@ pub fn release(run_dir: &Path, encoded: &[u8]) -> Result<(), VipError> {
     let _lock = lock(run_dir)?;
     // K2: close all gates, regardless of the configuration.
     let gate = Gate::leftover()?;
-    // K3: remove the recorded addresses from all interfaces. The port repeats this below.
+    // K3: remove the recorded addresses from all interfaces. Releasing the lease below repeats this.
     Leftover::new(run_dir).clear()?;
     let pushed = v1::VipFeedRequest::decode(encoded).map_err(|error| VipError::InvalidConfig {
         field: "encoding",
@@ -71,6 +72,6 @@ pub fn remove_gate(run_dir: &Path) -> Result<(), VipError> {
     let mut netlink = Netlink::open().map_err(neighbours)?;
     clear_neighbours(&mut netlink).map_err(neighbours)?;
     gate::remove()?;
-    // Last: without the VIP there is nothing left to answer for.
+    // Last, because the ARP settings are needed for as long as the host has the VIP.
     HostSettings::new(run_dir).restore()
 }

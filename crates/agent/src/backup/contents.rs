@@ -50,7 +50,7 @@ impl Contents {
     /// # Errors
     /// The encryption configuration cannot be read: a backup without it would be useless.
     pub(crate) async fn gather(
-        context: &str,
+        action: &str,
         cluster: &Cluster,
         spec: &ValidSpec,
     ) -> Result<(Self, Vec<String>), AgentError> {
@@ -99,7 +99,7 @@ impl Contents {
             );
             if file.is_encryption_config() {
                 return Err(conflict(
-                    context,
+                    action,
                     &text,
                     "restore the file, and run the command on a control-plane host",
                 ));
@@ -156,14 +156,14 @@ impl Contents {
     /// # Errors
     /// An entry is missing, or was written by a newer khad.
     pub(crate) fn parse(
-        context: &str,
+        action: &str,
         mut entries: BTreeMap<String, Secret>,
     ) -> Result<Self, AgentError> {
         let unreadable = |name: &str, why: &dyn std::fmt::Display| {
             let cause = format!("the archive's {name} cannot be read: {why}");
             AgentError::new(
                 codes::BACKUP_TOO_NEW,
-                context,
+                action,
                 cause,
                 "use the version of khactl that took the backup, or a newer one",
             )
@@ -320,7 +320,7 @@ pub(crate) fn managed_encryption(
 ///
 /// # Errors
 /// `extraArgs` sets the encryption flag.
-pub(crate) fn refuse_second_encryption(context: &str, spec: &ValidSpec) -> Result<(), AgentError> {
+pub(crate) fn refuse_second_encryption(action: &str, spec: &ValidSpec) -> Result<(), AgentError> {
     if !spec.control_plane.api_server.extra_args.contains_key(FLAG) {
         return Ok(());
     }
@@ -329,7 +329,7 @@ pub(crate) fn refuse_second_encryption(context: &str, spec: &ValidSpec) -> Resul
     );
     Err(AgentError::new(
         codes::ENCRYPTION_ARGUMENT_CONFLICT,
-        context,
+        action,
         cause,
         "remove that argument; nothing was changed",
     ))
@@ -351,7 +351,7 @@ pub(crate) fn add_read_keys(live: &[u8], restored: &[u8]) -> Result<(String, boo
 /// # Errors
 /// The first such file.
 pub(crate) fn refuse_different_files(
-    context: &str,
+    action: &str,
     wanted: &[ArgumentFile],
 ) -> Result<(), AgentError> {
     for (file, content) in wanted
@@ -364,7 +364,7 @@ pub(crate) fn refuse_different_files(
                 file.path, file.flag, file.component
             );
             return Err(conflict(
-                context,
+                action,
                 &text,
                 "move the file elsewhere; nothing was changed",
             ));
@@ -378,7 +378,7 @@ pub(crate) fn refuse_different_files(
 /// # Errors
 /// A file system operation fails.
 pub(crate) async fn write_missing_files(
-    context: &str,
+    action: &str,
     config: &Config,
     wanted: &[ArgumentFile],
 ) -> Result<(), AgentError> {
@@ -404,12 +404,12 @@ pub(crate) async fn write_missing_files(
                 0o755
             };
             let created = files::ensure_dir(directory, Attributes::mode(mode)).await;
-            created.map_err(|error| host_error(context, &error))?;
+            created.map_err(|error| host_error(action, &error))?;
         }
         let owner = work::owner_of(file.component).await?;
         let attributes = Attributes::owned(if public { 0o644 } else { 0o600 }, owner);
         let written = files::write(path, content.to_vec(), attributes).await;
-        written.map_err(|error| host_error(context, &error))?;
+        written.map_err(|error| host_error(action, &error))?;
     }
     Ok(())
 }
@@ -435,14 +435,14 @@ fn is_public(content: &[u8]) -> bool {
 ///
 /// # Errors
 /// The file cannot be read.
-pub(crate) fn read_encryption(context: &str, path: Option<&str>) -> Result<Secret, AgentError> {
+pub(crate) fn read_encryption(action: &str, path: Option<&str>) -> Result<Secret, AgentError> {
     let Some(path) = path.filter(|path| !path.is_empty()) else {
         return Ok(NO_ENCRYPTION.to_vec().into());
     };
     let path = Path::new("/").join(path);
     std::fs::read(&path)
         .map(Zeroizing::new)
-        .map_err(|error| io_error(context, &path, &error))
+        .map_err(|error| io_error(action, &path, &error))
 }
 
 /// The API server's encryption configuration at that path.
@@ -456,8 +456,8 @@ pub(crate) fn encryption_file(path: &str, content: Secret) -> ArgumentFile {
     (file, content)
 }
 
-fn conflict(context: &str, cause: &str, advice: &str) -> AgentError {
-    AgentError::new(codes::BACKUP_SETTINGS_CONFLICT, context, cause, advice)
+fn conflict(action: &str, cause: &str, advice: &str) -> AgentError {
+    AgentError::new(codes::BACKUP_SETTINGS_CONFLICT, action, cause, advice)
 }
 
 #[cfg(test)]

@@ -230,7 +230,7 @@ pub(crate) async fn renew(
         Some((id, _)) => {
             Follower::new(member, &progress, id, true)
                 .per_host_steps()
-                .await?
+                .await?;
         }
         None => {
             propose_and_follow(

@@ -35,11 +35,11 @@ pub(crate) async fn refuse_unknown(
     };
     let mut rejected = Vec::new();
     for (component, path, arguments) in components(next) {
-        let changed: Vec<&str> = changes
+        let fields: Vec<&str> = changes
             .iter()
             .filter_map(|change| change.path.strip_prefix(&format!("{path}.")))
             .collect();
-        if changed.is_empty() {
+        if fields.is_empty() {
             continue;
         }
         let verified = match Bundle::open(directory, digests).await {
@@ -60,7 +60,7 @@ pub(crate) async fn refuse_unknown(
         };
         // Then try them one by one, because the binary reports only the first unknown argument.
         let before = rejected.len();
-        for name in changed {
+        for name in fields {
             let occurrences: Vec<_> = arguments.each().filter(|(flag, _)| *flag == name).collect();
             if !occurrences.is_empty()
                 && let Err(reason) = try_arguments(&binary, occurrences).await

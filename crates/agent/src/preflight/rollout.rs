@@ -165,8 +165,8 @@ fn configs(
         return Ok(vec![EncryptionConfig::default()]);
     };
     if let Some(entry) = khactl_plan::spec::spec_files::at(spec, file.component, &file.path) {
-        let content = spec_files::content(Some(cluster), entry);
-        let config = content.and_then(|content| EncryptionConfig::parse(&content));
+        let bytes = spec_files::content(Some(cluster), entry);
+        let config = bytes.and_then(|bytes| EncryptionConfig::parse(&bytes));
         let unknown = || unreadable(context, &[format!("the keys in {} are unknown", file.path)]);
         return Ok(vec![config.ok_or_else(unknown)?]);
     }

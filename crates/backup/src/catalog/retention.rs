@@ -1,4 +1,7 @@
-//! Which objects a retention policy no longer needs.
+//! Decides which objects the retention policy no longer needs.
+//!
+//! The policy counts scheduled and requested full backups. Those that a change has triggered, and the milestones taken for an upgrade
+//! or a key rotation, expire with the counted backup before them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -32,13 +35,13 @@ pub struct Retention {
     pub monthly: u32,
 }
 
-/// A full backup, and its position in its series.
+/// A full backup, and its position in a series of timelines that continue one another.
 struct Link<'a> {
     full: FullName,
     series: &'a [u64],
     /// The next full backup of the series.
     next: Option<FullName>,
-    /// Whether no earlier full backup reaches it.
+    /// Whether no segments lead up to it from an earlier full backup.
     begins_range: bool,
     has_segments: bool,
 }
@@ -73,13 +76,13 @@ impl Catalog {
             chains.extend(group);
         }
 
-        let twins = own.twins(ancestors);
+        let possible_copy_timelines = own.twins(ancestors);
         let highest = links.iter().map(|l| l.full.revision).fold(0, i64::max);
         let needed = |segment: &SegmentName| {
             // The full backup of such a segment may still be uploading.
             let newer = segment.last > highest || segment.to_ms >= newest.created_at_ms;
             newer
-                || twins.contains(&segment.timeline)
+                || possible_copy_timelines.contains(&segment.timeline)
                 || chains.iter().any(|link| link.is_followed_by(segment))
         };
         let mut segments: Vec<_> = own.segments.iter().filter(|s| !needed(s)).collect();
@@ -87,7 +90,7 @@ impl Catalog {
 
         let expired = links.iter().filter(|link| !kept.contains(&link.full));
         expired
-            .filter(|link| !twins.contains(&link.full.timeline))
+            .filter(|link| !possible_copy_timelines.contains(&link.full.timeline))
             .map(|link| link.full.path(cluster_id))
             .chain(segments.iter().map(|segment| segment.path(cluster_id)))
             .collect()
@@ -133,8 +136,8 @@ fn is_triggered(full: &FullName) -> bool {
 }
 
 /// A counted backup, and those of its triggered backups that segments cannot replace: each one that continuous backup resumes
-/// from, the newest milestones, and the `most` newest that hold other settings or are a restorable point of their own.
-fn worth_keeping(group: &[Link], most: usize) -> impl Iterator<Item = FullName> {
+/// from, the newest milestones, and the `limit` newest that hold other settings or are a restorable point of their own.
+fn worth_keeping(group: &[Link], limit: usize) -> impl Iterator<Item = FullName> {
     let (resumed, others): (Vec<_>, Vec<_>) = group[1..]
         .iter()
         .partition(|link| link.begins_range && link.has_segments);
@@ -144,11 +147,11 @@ fn worth_keeping(group: &[Link], most: usize) -> impl Iterator<Item = FullName> 
     let milestones = milestones
         .into_iter()
         .rev()
-        .take(MILESTONES_PER_COUNT * most.max(1));
+        .take(MILESTONES_PER_COUNT * limit.max(1));
     let useful = others
         .into_iter()
         .filter(|link| link.begins_range || link.full.kind() == Some(FullKind::Triggered));
-    let triggered = useful.rev().take(most).chain(milestones).chain(resumed);
+    let triggered = useful.rev().take(limit).chain(milestones).chain(resumed);
     triggered.chain(&group[..1]).map(|link| link.full)
 }
 

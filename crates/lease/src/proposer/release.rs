@@ -1,4 +1,4 @@
-//! Releases the lease: on expiry (P7), after an abandoned round (P8), and in a handover (P9).
+//! Releases the lease, by these rules of docs/lease.md: on expiry (P7), after an abandoned round (P8), and in a handover (P9).
 
 use super::{PROPOSES_MAX, Phase, Proposer, Round, Step};
 use crate::{Ballot, Message, Timing};
@@ -11,7 +11,8 @@ impl Proposer {
         }
     }
 
-    /// P9: close, remove, record, release; `Effects` enforces that order. The default successor is the fittest host that answered the
+    /// P9: closes the packet filter, removes the address, records the ballot and notifies the peers, in the order that `Effects` enforces.
+    /// The default successor is the fittest host that answered the
     /// latest proposal, or the previous one while a response may still be in flight. Without a successor, the next-ranked hosts would
     /// contend for the lease on slow machines.
     pub(crate) fn hand_over(&mut self, step: &mut Step<'_>, successor: Option<u64>) {
@@ -69,11 +70,11 @@ impl Proposer {
     /// P7: closes the gate and releases the ballot.
     pub(super) fn lose(&mut self, step: &mut Step<'_>) {
         step.effects.close();
-        if !self.rules.dead_ballot() {
+        if !self.rules.retires_expired_ballot() {
             self.deadline = step.now + self.lease();
             return;
         }
-        if self.rules.release_of_the_lost() {
+        if self.rules.releases_expired_lease() {
             self.release(step, self.ballot, 0);
         }
         self.phase = Phase::Idle;
@@ -97,7 +98,7 @@ impl Proposer {
         self.next_try = round.again_at.unwrap_or(step.now + back_off).max(step.now) + self.jitter;
     }
 
-    /// Frees partial locks (P8).
+    /// Frees the locks that an abandoned round has acquired (P8).
     pub(super) fn abandon(&mut self, step: &mut Step<'_>) {
         if let Phase::Propose(_) = self.phase {
             self.release(step, self.ballot, 0);

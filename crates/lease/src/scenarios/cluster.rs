@@ -163,7 +163,7 @@ impl Cluster {
                     self.in_flight.push_back((now + delay, id, to, message));
                 }
                 Effect::Answer(message) => {
-                    self.in_flight.push_back((now + delay, id, from, message))
+                    self.in_flight.push_back((now + delay, id, from, message));
                 }
                 Effect::RemoveAddress | Effect::AddAddress | Effect::Announce => {}
             }

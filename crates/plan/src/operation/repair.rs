@@ -48,7 +48,7 @@ const NO_QUORUM_ADVICE: &str = "the repair starts once that is resolved; if a ma
 /// What must stay free beside a second database: etcd allocates its log in files of 64 MB.
 const RESERVE_BYTES: u64 = 128 << 20;
 
-/// What is damaged on a host, with the evidence. The store comes first, because a host without one reports nothing else.
+/// What is damaged on a host, with the evidence. The Raft store comes first, because a host without one reports nothing else.
 fn damage(cx: &ClusterCx<'_>, host: &Host) -> Option<(Part, String)> {
     if let Some(cause) = cx.quarantined.get(&host.id) {
         return Some((Part::Store, cause.clone()));
@@ -90,7 +90,8 @@ fn lacks_quorum(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<String> {
     })
 }
 
-/// Whether the majority that outvotes a member has a quorum once that member stops, and the others pass their startup check.
+/// Whether the majority whose data hash differs from a member's has a quorum once that member stops, and the others pass their startup
+/// check.
 fn quorum_returns(cx: &ClusterCx<'_>, host: &Host) -> bool {
     let Some(found) = agreement::current(cx).filter(|_| agreement::is_outvoted(cx, host)) else {
         return false;
@@ -201,7 +202,7 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
     };
     let last_of_store = repairs_of(Part::Store).next_back().map(|(id, _)| *id);
     let (id, _) = repairs_of(part).rfind(|(id, known)| {
-        // A repair that gave way to one of the store, before it had replaced anything, does not count.
+        // A repair does not count if a repair of the Raft store interrupted it before it had replaced anything.
         (known.step_began(SET_ASIDE) || last_of_store <= Some(**id))
             && (0..interval_ms).contains(&(cx.wall_ms - known.started_at_ms))
     })?;
@@ -268,7 +269,7 @@ pub fn begin_repair(
 }
 
 /// Chooses the host to repair: the first damaged one, in admission order, whose automatic repair is allowed.
-pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
+pub(super) fn choose_host(cx: &ClusterCx<'_>) -> Step {
     let due = cx.staying().into_iter().find_map(|host| {
         let (part, cause) = damage(cx, host)?;
         let what = format!("the {} of {} is repaired", part.noun(), host.name);
@@ -278,7 +279,7 @@ pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
     due.unwrap_or(Step::Passed)
 }
 
-/// Whether a quarantined host may discard its store. The leader must have confirmed its leadership before it asks.
+/// Whether a host may discard its damaged Raft store. The leader must have confirmed its leadership before it asks.
 pub fn is_evicted(cx: &ClusterCx<'_>, host: &Host) -> bool {
     let repair = cx.state.repair_of(&host.name, Part::Store);
     repair.is_some_and(|repair| repair.finished(EVICT)) && !cx.raft.changing && !is_back(cx, host)

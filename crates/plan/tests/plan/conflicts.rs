@@ -188,8 +188,8 @@ fn a_removal_waits_for_a_restarting_host() {
             request(&mut cluster, wanted).unwrap();
             let (id, _) = cluster.state.running(wanted).unwrap();
             rounds(&mut cluster, 6);
-            let cause = &cluster.as_leader(waiting)[&id];
-            assert!(cause.starts_with("cp3 leaves later"), "{case}: {cause}");
+            let blocker = &cluster.as_leader(waiting)[&id];
+            assert!(blocker.starts_with("cp3 leaves later"), "{case}: {blocker}");
             cluster.run_until(|cluster| {
                 assert!(cluster.state.lease.members.contains(&3), "{case}");
                 !cluster.state.is_restarting(2, Etcd)
