@@ -140,7 +140,7 @@ bench-backup: build kube package ## measure backup, restore, segment lag and kha
 
 bench-operations: build kube package ## measure what writers and watches notice of an etcd restart, a CA rotation and an upgrade (ten minutes)
 	@$(ENV); cargo build --locked --workspace --bin khactl-bench-operations --test root_realtime
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-operations"
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-operations" --reconnect
 
 test-releases: setup rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
