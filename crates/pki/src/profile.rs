@@ -38,7 +38,7 @@ pub struct CertProfile {
 }
 
 impl CertProfile {
-    /// The names and addresses as [`CertFacts::sans`](crate::LeafFacts) shows them: sorted text.
+    /// The names and addresses as [`CertFacts::sans`](crate::CertFacts) shows them: sorted text.
     pub fn san_texts(&self) -> Vec<String> {
         let mut texts: Vec<String> = self.sans.iter().map(ToString::to_string).collect();
         texts.sort_unstable();
