@@ -26,7 +26,7 @@ mod state;
 
 mod config;
 mod error;
-pub mod net;
+pub use khactl_net as net;
 mod tasks;
 mod time;
 

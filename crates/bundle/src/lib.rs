@@ -17,6 +17,7 @@ mod download;
 mod elf;
 mod error;
 mod manifest;
+pub mod node;
 mod source;
 mod staging;
 mod store;

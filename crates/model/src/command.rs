@@ -156,6 +156,8 @@ pub enum Command {
     AddUser(crate::state::User),
     /// Revokes a user's access.
     RevokeUser { name: String },
+    /// A change of the nodes, or of the hosts that are drained.
+    Nodes(crate::state::NodeCommand),
 }
 
 /// See [`Command::Upgrade`].

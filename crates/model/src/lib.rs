@@ -10,6 +10,7 @@ pub mod facts;
 pub mod leader_lease;
 pub mod manifests;
 pub mod metrics;
+pub mod nodes;
 pub mod preflight;
 pub mod rehearsal;
 pub mod restart;

@@ -13,6 +13,7 @@ mod journal;
 mod keys;
 mod manifests;
 mod membership;
+mod nodes;
 mod operation;
 mod reconfigure;
 mod recovery;
@@ -43,6 +44,7 @@ pub use host::{EtcdMember, EtcdStage, Host, Removal, Role};
 pub use journal::{DRAIN, RESTART};
 pub use keys::{DISCARD, DROP, IDENTITY_KEY, Key, Keys, RENEW, SWITCH, TRUST};
 pub use membership::HOSTS_MAX;
+pub use nodes::{NODES_MAX, NodeCommand, NodeRecord, NodeTurn, Nodes, RecordCommand, TurnCommand};
 pub use operation::{ABORTED, Operation, OperationState, Step};
 pub use refused::Refused;
 pub use removal::{IRREVOCABLE, REMOVED_MAX, RemovedHost};
@@ -89,6 +91,9 @@ pub struct ClusterState {
     /// The users with remote access, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub users: BTreeMap<String, User>,
+    /// The nodes, and the hosts that are drained.
+    #[serde(default, skip_serializing_if = "Nodes::is_empty")]
+    pub nodes: Nodes,
     /// The journal, by operation id.
     pub operations: BTreeMap<u64, Operation>,
     /// The newest audit entries, oldest first, at most [`AUDIT_MAX`].

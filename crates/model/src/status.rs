@@ -59,6 +59,12 @@ pub struct ClusterStatus {
     /// etcd's timing; absent in external mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_timing: Option<EtcdTiming>,
+    /// Absent without `spec.nodes`, or without a leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<crate::nodes::NodesSummary>,
+    /// The members and nodes in maintenance.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub maintenance: Vec<String>,
 }
 
 /// etcd's timing profile, and what the slowest host measures.

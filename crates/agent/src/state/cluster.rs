@@ -169,6 +169,7 @@ impl Cluster {
             command,
             Command::RecordStep { .. }
                 | Command::Manifests(_)
+                | Command::Nodes(_)
                 | Command::StartOperation { .. }
                 | Command::SetEtcdStage(_)
                 | Command::AdmitHost(_)

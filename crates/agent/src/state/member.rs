@@ -36,6 +36,8 @@ pub struct Member {
     pub backup: BackupView,
     /// Events, alerts and problems.
     pub monitoring: Monitoring,
+    /// What this host has observed of the nodes while it leads.
+    pub nodes: tokio::sync::watch::Sender<khactl_model::nodes::NodeFacts>,
 }
 
 impl Member {
@@ -51,6 +53,7 @@ impl Member {
             workloads: Workloads::default(),
             membership: MembershipStatus::default(),
             backup: BackupView::default(),
+            nodes: tokio::sync::watch::Sender::default(),
         }
     }
 

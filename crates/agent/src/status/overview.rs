@@ -171,6 +171,8 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         upgrade: None,
         keys: Vec::new(),
         etcd_timing: None,
+        nodes: None,
+        maintenance: state.nodes.maintenance.keys().cloned().collect(),
     };
     status.advisories = khactl_plan::spec::features::advisories(&status);
     status
@@ -278,6 +280,7 @@ fn host_status(view: &View<'_>, host: &Host, report: Option<&HostReport>) -> Hos
         address: host.address.to_string(),
         role: match host.role {
             Role::ControlPlane => "control-plane",
+            Role::Node => "node",
             Role::Witness => "witness",
         }
         .to_owned(),

@@ -43,6 +43,8 @@ pub struct ClusterSpec {
     pub endpoint: Option<Endpoint>,
     /// What khactl installs in the cluster.
     pub addons: AddonsSpec,
+    /// `None`: khactl runs no nodes.
+    pub nodes: Option<super::NodesSpec>,
     /// Configuration files for the components, by name.
     pub files: BTreeMap<String, FileSpec>,
     /// Hardening.

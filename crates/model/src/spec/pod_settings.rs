@@ -169,7 +169,7 @@ fn is_label_name(text: &str) -> bool {
     scalars::is_dns_label(&text.to_ascii_lowercase().replace(['_', '.'], "-"))
 }
 
-fn label_key(scalar: Scalar<'_>) -> Result<String, Refusal> {
+pub(super) fn label_key(scalar: Scalar<'_>) -> Result<String, Refusal> {
     let valid = match scalar.text.split_once('/') {
         Some((prefix, name)) => scalars::is_dns_name(prefix) && is_label_name(name),
         None => is_label_name(scalar.text),
@@ -183,7 +183,7 @@ fn label_key(scalar: Scalar<'_>) -> Result<String, Refusal> {
     ))
 }
 
-fn label_value(scalar: Scalar<'_>) -> Result<String, Refusal> {
+pub(super) fn label_value(scalar: Scalar<'_>) -> Result<String, Refusal> {
     let null = scalar.plain && scalar.text == "null";
     if scalar.text.is_empty() || (is_label_name(scalar.text) && !null) {
         return Ok(scalar.text.to_owned());

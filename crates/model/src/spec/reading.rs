@@ -65,6 +65,7 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
             "repair",
             "endpoint",
             "addons",
+            "nodes",
             "files",
             "security",
             "metrics",
@@ -82,12 +83,13 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         repair: super::repair::read(r, &spec),
         endpoint: r.optional(&spec, "endpoint", endpoint::read),
         addons: addons::read(r, &spec),
+        nodes: super::nodes::read(r, &spec),
         files: files::read(r, &spec),
         security: super::security::read(r, &spec),
         metrics: super::monitoring::metrics(r, &spec),
         alerts: super::monitoring::alerts(r, &spec),
     };
-    for name in ["endpoint", "addons", "files", "security"] {
+    for name in ["endpoint", "addons", "nodes", "files", "security"] {
         if read.control_plane.mode == Mode::External && spec.has(name) {
             r.problem(
                 &spec.path(name),

@@ -162,6 +162,7 @@ impl Serialize for ValidSpec {
             repair,
             endpoint,
             addons,
+            nodes,
             files,
             security,
             metrics,
@@ -181,6 +182,7 @@ impl Serialize for ValidSpec {
                 repair,
                 endpoint: endpoint.as_ref(),
                 addons: (!addons.is_unset()).then_some(addons),
+                nodes: nodes.as_ref(),
                 files: (!files.is_empty()).then_some(files),
                 security,
                 metrics,
@@ -249,6 +251,9 @@ struct Body<'a> {
     /// CoreDNS, kube-proxy and the kubelet configuration. Only in `managed` mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     addons: Option<&'a AddonsSpec>,
+    /// The nodes that khactl runs, and their pod network. Only in `managed` mode. Requires feature level 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nodes: Option<&'a super::NodesSpec>,
     /// Files by name, which khad writes to `/var/lib/khactl/pki/COMPONENT/files/NAME` on every host. Only in `managed` mode.
     /// Requires feature level 1.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -92,6 +92,7 @@ impl ClusterState {
             } => self.halt_operation(*operation, step, why, entry.at_ms),
             Command::Upgrade(command) => self.change_upgrade(entry, command),
             Command::Keys(command) => self.change_keys(entry, command),
+            Command::Nodes(command) => self.change_nodes(command, entry.at_ms),
             Command::AddUser(user) => self.add_user(user, entry.at_ms),
             Command::RevokeUser { name } => self.revoke_user(name),
             Command::RecordStep {

@@ -15,6 +15,8 @@ pub enum Role {
     ControlPlane,
     /// An agent and an etcd member without apiserver: it only votes.
     Witness,
+    /// Runs Pods, and is not a member. Only tokens have this role.
+    Node,
 }
 
 impl Role {
@@ -23,11 +25,12 @@ impl Role {
         match self {
             Self::ControlPlane => "control-plane",
             Self::Witness => "witness",
+            Self::Node => "node",
         }
     }
 
     pub fn parse(name: &str) -> Option<Self> {
-        [Self::ControlPlane, Self::Witness]
+        [Self::ControlPlane, Self::Witness, Self::Node]
             .into_iter()
             .find(|r| r.as_str() == name)
     }

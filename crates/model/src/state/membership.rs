@@ -77,7 +77,11 @@ impl ClusterState {
     }
 
     pub(super) fn admit_host(&mut self, admit: &AdmitHost, now_ms: i64) -> Result<u64, Refused> {
-        let Some(token) = self.tokens.get(&admit.token_id) else {
+        let Some(token) = self
+            .tokens
+            .get(&admit.token_id)
+            .filter(|token| token.role != Role::Node)
+        else {
             return Err(Refused::new(
                 codes::TOKEN_UNKNOWN,
                 format!("token {} is not known", admit.token_id),
@@ -119,6 +123,7 @@ impl ClusterState {
                 "set advertiseAddress to the host's own address in its /etc/khactl/khad.yaml, then restart khad there",
             ));
         }
+        self.refuse_taken(&admit.host_name, admit.address, false)?;
         if let Err(fault) = token.check(&admit.host_name, now_ms) {
             return Err(token_refused(token, fault, &admit.host_name));
         }
@@ -257,9 +262,13 @@ impl ClusterState {
     }
 }
 
-fn token_refused(token: &Token, fault: TokenFault, host_name: &str) -> Refused {
+pub(super) fn token_refused(token: &Token, fault: TokenFault, host_name: &str) -> Refused {
     let id = &token.id;
-    let again = "create a new token on a member: `khactl token create`";
+    let again = if token.role == Role::Node {
+        "create a new token on a member: `khactl token create --role node`"
+    } else {
+        "create a new token on a member: `khactl token create`"
+    };
     match fault {
         TokenFault::Expired => Refused::new(
             codes::TOKEN_EXPIRED,

@@ -67,6 +67,9 @@ impl ClusterState {
             let wrong = format!("{address} is the address of host {}", other.name);
             return refused(wrong, "use another address, or remove that host first");
         }
+        if let Some(host) = self.host_by_id(host_id) {
+            self.refuse_taken(&host.name, address, true)?;
+        }
         let runs_etcd = self.runs_etcd();
         let mut hosts = self.hosts.values_mut();
         let joined = |host: &&mut super::Host| host.etcd.started || !runs_etcd;
@@ -78,6 +81,9 @@ impl ClusterState {
         };
         let before = host.etcd_peer_url();
         host.address = address;
+        if let Some(node) = self.nodes.records.get_mut(&host.name) {
+            node.address = address;
+        }
         host.etcd.initial_cluster = host
             .etcd
             .initial_cluster

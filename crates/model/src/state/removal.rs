@@ -92,6 +92,7 @@ impl ClusterState {
             return;
         };
         self.arguments.forget(host.id);
+        self.nodes.forget(name);
         self.note_irreversible_step();
         if let Some(upgrade) = &mut self.upgrades.current {
             upgrade.hosts.remove(&host.id);

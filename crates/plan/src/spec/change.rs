@@ -44,7 +44,7 @@ pub fn spec_changes(present: &ValidSpec, next: &ValidSpec) -> Vec<SpecChange> {
             refusal: if incompatible.contains(path) {
                 Some(INCOMPATIBLE_DURATIONS)
             } else {
-                refusal(path)
+                rules::nodes_refusal(path, present, next).or_else(|| refusal(path))
             },
         })
         .collect()

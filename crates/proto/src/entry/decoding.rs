@@ -5,7 +5,7 @@ use khactl_model::command::{
     RestoreStep, SealedCa, SetEtcdStage, StepState,
 };
 use khactl_model::component::ComponentName;
-use khactl_model::state::{BackupRecord, DrillRecord, DrillResult, EtcdStage, Origin};
+use khactl_model::state::{BackupRecord, DrillRecord, DrillResult, EtcdStage, NodeCommand, Origin};
 use prost::Message;
 
 use super::error::{EntryError, field};
@@ -175,6 +175,9 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
         Wire::ChangeUpgrade(change) => Command::Upgrade(upgrades::upgrade_from(change)?),
         Wire::ChangeKeys(change) => Command::Keys(upgrades::keys_from(change)?),
         Wire::AddUser(user) => Command::AddUser(users::decode(user)?),
+        Wire::ChangeNodes(change) => {
+            Command::Nodes(NodeCommand::from_json(&change.json).ok_or(EntryError::Unknown)?)
+        }
         Wire::RevokeUser(user) => Command::RevokeUser { name: user.name },
         Wire::PauseOperation(p) => Command::PauseOperation {
             operation: p.operation,

@@ -167,6 +167,9 @@ pub fn encode(entry: &Entry) -> Vec<u8> {
         Command::Upgrade(command) => Wire::ChangeUpgrade(upgrades::upgrade_to(command)),
         Command::Keys(command) => Wire::ChangeKeys(upgrades::keys_to(command)),
         Command::AddUser(user) => Wire::AddUser(users::encode(user)),
+        Command::Nodes(command) => Wire::ChangeNodes(v1::ChangeNodes {
+            json: command.to_json(),
+        }),
         Command::RevokeUser { name } => Wire::RevokeUser(v1::RevokeUser { name }),
         Command::PauseOperation { operation, paused } => {
             Wire::PauseOperation(v1::PauseOperation { operation, paused })

@@ -334,6 +334,8 @@ mod tests {
     fn example() -> ClusterStatus {
         ClusterStatus {
             etcd_timing: None,
+            nodes: None,
+            maintenance: Vec::new(),
             feature_level: 0,
             advisories: Vec::new(),
             backup: None,

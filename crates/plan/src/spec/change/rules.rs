@@ -2,7 +2,7 @@
 
 use khactl_errors::codes;
 use khactl_model::component::ComponentName;
-use khactl_model::spec::ValidSpec;
+use khactl_model::spec::{ControlPlaneNodes, ValidSpec};
 
 /// Why a field cannot be changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,8 @@ const LIVE: &[&str] = &[
 ];
 
 /// Fields from which the hosts renew certificates and the leader renders objects, without a restart.
-const RENDERED: [&str; 3] = [
+const RENDERED: [&str; 4] = [
+    "spec.nodes",
     "spec.endpoint",
     "spec.addons",
     "spec.controlPlane.apiServer.extraSans",
@@ -168,6 +169,31 @@ const UNKNOWN: ChangeRefusal = ChangeRefusal {
     code: codes::FIELD_IMMUTABLE,
     reason: "this version cannot change it in a running cluster",
 };
+
+/// `spec.nodes` can be added, but no change may take the network or the kubelet away from running Pods.
+pub(super) fn nodes_refusal(
+    path: &str,
+    present: &ValidSpec,
+    next: &ValidSpec,
+) -> Option<ChangeRefusal> {
+    present.nodes.as_ref()?;
+    let reason = match (path, &next.nodes) {
+        ("spec.nodes.bundle", None) => {
+            "spec.nodes cannot be removed, because running nodes depend on it"
+        }
+        ("spec.nodes.network", Some(_)) => "running Pods cannot move to another network",
+        ("spec.nodes.controlPlane", Some(nodes))
+            if nodes.control_plane == ControlPlaneNodes::None =>
+        {
+            "the control-plane hosts already run Pods; use `tainted` to keep new ones away"
+        }
+        _ => return None,
+    };
+    Some(ChangeRefusal {
+        code: codes::FIELD_IMMUTABLE,
+        reason,
+    })
+}
 
 pub(super) fn refusal(path: &str) -> Option<ChangeRefusal> {
     let below = |of: &str| {

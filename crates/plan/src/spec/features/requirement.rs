@@ -2,6 +2,7 @@
 
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::manifests::ManifestCommand;
+use khactl_model::state::Role;
 use serde_json::Value;
 
 use super::released_fields::newer_field;
@@ -35,6 +36,13 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
             ManifestCommand::SetPaused { .. } => level_2("pausing a manifest set"),
             ManifestCommand::Release { .. } => level_2("keeping the objects of a deleted set"),
         },
+        Command::Nodes(_) => level_2("managing nodes, reboots or maintenance"),
+        Command::AddToken(token) if token.role == Role::Node => level_2("a node token"),
+        Command::RecordOrigin { tokens, .. }
+            if tokens.iter().any(|token| token.role == Role::Node) =>
+        {
+            level_2("restoring a node token")
+        }
         Command::ChangeFiles(_) => level_1("spec.files"),
         Command::MoveHost { .. } => level_1("changing a host's address"),
         Command::AdvanceOperation(_) => level_1("advancing an operation"),

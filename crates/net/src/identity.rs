@@ -19,6 +19,8 @@ const HOST_PREFIX: &str = "khactl:host:";
 pub enum Identity {
     /// A control-plane host's agent.
     Host { name: String },
+    /// A node agent, which may call only the node service.
+    Node { name: String },
     /// May do everything.
     Admin {
         /// The certificate's common name; "root" over the Unix socket.
@@ -58,6 +60,10 @@ impl Identity {
                 Some(host) if !host.is_empty() => Self::Host { name: host.into() },
                 _ => Self::None,
             },
+            khactl_pki::NODE_AGENTS => match name.strip_prefix(khactl_pki::NODE_AGENT_PREFIX) {
+                Some(node) if !node.is_empty() => Self::Node { name: node.into() },
+                _ => Self::None,
+            },
             ADMINS => Self::Admin { name },
             OPERATORS => Self::Operator { name },
             READERS => Self::Reader { name },
@@ -80,7 +86,7 @@ impl Identity {
             Self::Reader { name } => Some((name, UserRole::Reader)),
             Self::Operator { name } => Some((name, UserRole::Operator)),
             Self::Admin { name } => Some((name, UserRole::Admin)),
-            Self::Host { .. } | Self::None => None,
+            Self::Host { .. } | Self::Node { .. } | Self::None => None,
         }
     }
 
@@ -106,6 +112,7 @@ impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Host { name } => write!(f, "host:{name}"),
+            Self::Node { name } => write!(f, "node:{name}"),
             Self::Admin { name } => write!(f, "admin:{name}"),
             Self::Operator { name } => write!(f, "operator:{name}"),
             Self::Reader { name } => write!(f, "reader:{name}"),

@@ -1,0 +1,20 @@
+//! What khad and the node agents tell each other, and what the leader knows of the nodes. None of it enters the log.
+
+mod facts;
+mod status;
+mod sync;
+
+pub use facts::{NODE_SILENT_MS, NodeFacts, NodeObject};
+pub use status::{NodeStatus, NodesSummary};
+pub use sync::{
+    Desired, NetworkConfig, NodeConfig, NodeReport, Peer, SYNC_HOLD_MS, Trust, overlay_address,
+};
+
+/// The UDP port of the built-in network.
+pub const VXLAN_PORT: u16 = 8472;
+/// The file name of the socket on which khanode serves root. It is beside the socket of khad.
+pub const NODE_SOCKET: &str = "khanode.sock";
+/// khanode's state. It is apart from khad's, because containers use mounts below it.
+pub const NODE_DATA_DIR: &str = "/var/lib/khactl-node";
+/// Precedes the text of a node token, so that `khactl join` knows which agent to call. The token's record decides what it admits.
+pub const NODE_TOKEN_PREFIX: &str = "node-";

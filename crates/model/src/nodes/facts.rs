@@ -1,0 +1,68 @@
+//! What the leader has observed of the nodes.
+
+use std::collections::BTreeMap;
+
+use super::{NodeConfig, NodeReport};
+use crate::spec::AddressPrefix;
+
+/// A node that has not called for this long is silent: it has missed two calls.
+pub const NODE_SILENT_MS: u64 = 25_000;
+
+/// Empty unless this host leads. Times are milliseconds of CLOCK_BOOTTIME.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeFacts {
+    /// Since when this host has accepted reports.
+    pub since_ms: u64,
+    /// Each node's newest report, and when it arrived.
+    pub reports: BTreeMap<String, (NodeReport, u64)>,
+    /// All Node objects, including those that khactl does not run; `None` while they are unknown.
+    pub objects: Option<BTreeMap<String, NodeObject>>,
+    /// What the spec asks for; `None` without `spec.nodes`, or while the leader lacks the bundle.
+    pub config: Option<NodeConfig>,
+}
+
+impl NodeFacts {
+    /// The empty facts, for callers that need a `'static` reference.
+    pub fn none() -> &'static Self {
+        static NONE: NodeFacts = NodeFacts {
+            since_ms: 0,
+            reports: BTreeMap::new(),
+            objects: None,
+            config: None,
+        };
+        &NONE
+    }
+
+    /// The node's report, unless it is silent.
+    pub fn report(&self, name: &str, now_ms: u64) -> Option<&NodeReport> {
+        let (report, _) = self.reports.get(name)?;
+        (self.silent_ms(name, now_ms) < NODE_SILENT_MS).then_some(report)
+    }
+
+    /// How long this leader has had no report from the node.
+    pub fn silent_ms(&self, name: &str, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(
+            self.reports
+                .get(name)
+                .map_or(self.since_ms, |(_, at_ms)| *at_ms),
+        )
+    }
+
+    pub fn object(&self, name: &str) -> Option<&NodeObject> {
+        self.objects.as_ref()?.get(name)
+    }
+}
+
+/// The part of a Node object that decisions depend on. Its kubelet can write most of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeObject {
+    /// Seconds since the Unix epoch.
+    pub created_at_s: i64,
+    pub ready: bool,
+    pub unschedulable: bool,
+    pub kubelet_version: String,
+    pub boot_id: String,
+    pub pod_cidrs: Vec<AddressPrefix>,
+    /// Those whose key begins with `khactl.io/`.
+    pub annotations: BTreeMap<String, String>,
+}

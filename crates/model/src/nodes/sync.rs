@@ -1,0 +1,157 @@
+//! The JSON of the node service. A node agent may be one release behind, so unknown fields are ignored, new fields need a default
+//! that changes nothing, and there are no enums.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::facts::Problem;
+use crate::spec::AddressPrefix;
+
+/// How long the leader holds an `Exchange` call while nothing changes.
+pub const SYNC_HOLD_MS: u64 = 10_000;
+
+/// The desired state of one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Desired {
+    pub trust: Trust,
+    /// The URL of the API for the kubelet: the endpoint or the VIP.
+    pub api_server: String,
+    /// The recorded address.
+    pub address: Option<IpAddr>,
+    /// The VIPs, which are never a node's own address.
+    pub vips: Vec<IpAddr>,
+    /// The cluster's pod ranges, the primary IP family first.
+    pub pod_cidrs: Vec<AddressPrefix>,
+    pub service_cidrs: Vec<AddressPrefix>,
+    /// `None`: the host runs no kubelet.
+    pub config: Option<NodeConfig>,
+    /// The node is drained, and switches to `config`. Otherwise it keeps the configuration that it has, if it has one.
+    pub switch: bool,
+    /// The taints that the kubelet registers with, in kubectl's notation.
+    pub taints: Vec<String>,
+    /// These need no restart, so they apply at once.
+    pub registry_mirrors: BTreeMap<String, String>,
+    /// `None`: the cluster does not use the built-in network.
+    pub network: Option<NetworkConfig>,
+    /// The host reboots if this is its current boot id, so a repeated request is harmless.
+    pub reboot_from: Option<String>,
+    /// The node is being removed, and stops its kubelet and containers until it is reset.
+    pub stop: bool,
+}
+
+/// How a node finds and recognizes its cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Trust {
+    pub cluster_id: String,
+    /// The time of the last restore on clean hosts, or 0. A node ignores members with an earlier time than it has seen.
+    pub restored_at_ms: i64,
+    /// `HOST:PORT` of the node service: the members, then the VIPs and the endpoint.
+    pub endpoints: Vec<String>,
+    /// The trusted agent CAs, the signing one first.
+    pub agent_ca_pem: String,
+    /// The trusted Kubernetes CAs, the signing one first.
+    pub kubernetes_ca_pem: String,
+    /// See [`crate::state::Keys::revision`].
+    pub keys_revision: u64,
+    /// See [`crate::state::Keys::renew_before_ms`].
+    pub renew_before_ms: i64,
+}
+
+/// The settings that a node changes only in its turn. They are the same for all nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeConfig {
+    /// Identifies these settings. The node echoes it, so that fields which it does not know make no difference.
+    pub id: String,
+    /// The digest of the node bundle's manifest.
+    pub bundle_digest: String,
+    pub cluster_dns: Vec<IpAddr>,
+    pub cluster_domain: String,
+    /// `spec.addons.kubelet.config`, which the node merges over its defaults.
+    pub kubelet: Map<String, Value>,
+    /// The sandbox image, unless the bundle has one.
+    pub pause_image: String,
+}
+
+/// One host's part of the built-in network.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkConfig {
+    /// As in [`Peer::ranges`]; empty until they are recorded.
+    pub ranges: Vec<AddressPrefix>,
+    /// The address and port of the `kubernetes` Service.
+    pub api_service: Option<SocketAddr>,
+    /// Every API server that may be behind that Service.
+    pub api_servers: Vec<SocketAddr>,
+}
+
+/// A host of the built-in network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peer {
+    /// The recorded address.
+    pub address: IpAddr,
+    /// For each IP family its pod range, or its [`overlay_address`] if it has no kubelet.
+    pub ranges: Vec<AddressPrefix>,
+}
+
+/// The overlay address of a member without a kubelet, in the IP family of `pod_cidr`. It is in 198.19.240.0/20 or fd6b:6861::/116,
+/// apart from the pod ranges, so the controller manager never allocates it.
+pub fn overlay_address(host_id: u64, pod_cidr: AddressPrefix) -> AddressPrefix {
+    let [.., high, low] = (host_id % 4_096).to_be_bytes();
+    let single = if pod_cidr.address().is_ipv4() {
+        AddressPrefix::new(Ipv4Addr::new(198, 19, 240 + high, low).into(), 32)
+    } else {
+        let last = u16::from_be_bytes([high, low]);
+        AddressPrefix::new(
+            Ipv6Addr::new(0xfd6b, 0x6861, 0, 0, 0, 0, 0, last).into(),
+            128,
+        )
+    };
+    single.expect("the prefix fits the family")
+}
+
+/// What a node says of itself. It has no counter or current time, so it stays equal while nothing changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeReport {
+    /// khanode's release.
+    pub version: String,
+    pub boot_id: String,
+    /// The operating system asks for a reboot.
+    pub reboot_required: bool,
+    /// khanode has a reboot command.
+    pub can_reboot: bool,
+    /// The [`NodeConfig::id`] that containerd and the kubelet were started with; empty before the first.
+    pub config_id: String,
+    /// The newest [`NodeConfig::id`] whose bundle is on the node.
+    pub fetched_id: String,
+    pub kubelet_version: String,
+    pub containerd_version: String,
+    /// Everything that the node should run is running and healthy, including its network.
+    pub healthy: bool,
+    /// The [`Trust::keys_revision`] whose CAs and certificates khanode and the kubelet use.
+    pub keys_revision: u64,
+    /// When its first certificate expires, in milliseconds since the Unix epoch.
+    pub certificates_expire_at_ms: Option<i64>,
+    /// It has obeyed [`Desired::stop`].
+    pub stopped: bool,
+    pub problems: Vec<Problem>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_and_missing_fields_are_tolerated() {
+        let text = r#"{"newer": 1, "network": {"ranges": ["10.244.1.0/24"], "newer": 1}}"#;
+        let desired: Desired = serde_json::from_str(text).unwrap();
+        assert!(!desired.stop && !desired.switch && desired.reboot_from.is_none());
+        assert_eq!(desired.network.unwrap().ranges[0].prefix(), 24);
+    }
+}

@@ -1,0 +1,195 @@
+//! `spec.nodes`: the nodes that khactl runs, and their pod network.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::pod_settings::{label_key, label_value};
+use super::scalars;
+
+/// `spec.nodes`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(extend("required" = ["bundle"])))]
+pub struct NodesSpec {
+    /// The directory of the node bundle on the control-plane hosts. `khactl bundle create --nodes` makes such a bundle.
+    #[cfg_attr(feature = "schema", schemars(example = &"/var/lib/khactl/bundles/nodes"))]
+    pub bundle: String,
+    /// Whether the control-plane hosts are nodes too.
+    #[cfg_attr(feature = "schema", schemars(extend("default" = "tainted")))]
+    pub control_plane: ControlPlaneNodes,
+    /// The pod network. It cannot be changed later.
+    #[cfg_attr(feature = "schema", schemars(extend("default" = "builtin")))]
+    pub network: PodNetwork,
+    /// How many nodes an upgrade, a configuration change or a reboot drains at the same time, from 1 to 1000.
+    #[cfg_attr(feature = "schema", schemars(extend("default" = 1)))]
+    pub max_unavailable: u16,
+    /// Labels of every node that khactl runs.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Taints of every node that khactl runs, each as `KEY:EFFECT` or `KEY=VALUE:EFFECT`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&["dedicated=batch:NoSchedule"]))))]
+    pub taints: Vec<String>,
+    /// For a registry such as `docker.io`, the URL of a mirror that containerd tries first.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["https://mirror.example.org"]))))]
+    pub registry_mirrors: BTreeMap<String, String>,
+}
+
+/// `spec.nodes.controlPlane`
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub enum ControlPlaneNodes {
+    /// They run any Pod.
+    Schedulable,
+    /// They run only Pods that tolerate the control-plane taint.
+    Tainted,
+    /// They run no kubelet.
+    None,
+}
+
+/// `spec.nodes.network`
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub enum PodNetwork {
+    /// A VXLAN overlay, which enforces no NetworkPolicy.
+    Builtin,
+    /// You install a network plug-in.
+    None,
+}
+
+pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
+    if !spec.has("nodes") {
+        return None;
+    }
+    let known = [
+        "bundle",
+        "controlPlane",
+        "network",
+        "maxUnavailable",
+        "labels",
+        "taints",
+        "registryMirrors",
+    ];
+    let nodes = r.section(spec, "nodes", &known);
+    let advice = "Write the directory that `khactl bundle import` prints for a bundle from `khactl bundle create --nodes`.";
+    let count = scalars::number("a node count", 1_u16..=1_000);
+    Some(NodesSpec {
+        bundle: r
+            .required(&nodes, "bundle", advice, scalars::absolute_path)
+            .unwrap_or_default(),
+        control_plane: r.value(
+            &nodes,
+            "controlPlane",
+            ControlPlaneNodes::Tainted,
+            control_plane,
+        ),
+        network: r.value(&nodes, "network", PodNetwork::Builtin, network),
+        max_unavailable: r.value(&nodes, "maxUnavailable", 1, count),
+        labels: r.map(&nodes, "labels", label_key, label_value),
+        taints: r.list(&nodes, "taints", taint).unwrap_or_default(),
+        registry_mirrors: r.map(&nodes, "registryMirrors", registry, mirror),
+    })
+}
+
+fn control_plane(scalar: Scalar<'_>) -> Result<ControlPlaneNodes, Refusal> {
+    let words = [
+        ("schedulable", ControlPlaneNodes::Schedulable),
+        ("tainted", ControlPlaneNodes::Tainted),
+        ("none", ControlPlaneNodes::None),
+    ];
+    scalars::word(scalar, &words, "a mode for control-plane hosts")
+}
+
+fn network(scalar: Scalar<'_>) -> Result<PodNetwork, Refusal> {
+    let words = [("builtin", PodNetwork::Builtin), ("none", PodNetwork::None)];
+    scalars::word(scalar, &words, "a pod network")
+}
+
+/// The key, value and effect of a taint in kubectl's notation.
+pub fn split_taint(text: &str) -> Option<(&str, &str, &str)> {
+    let (pair, effect) = text.split_once(':')?;
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+    matches!(effect, "NoSchedule" | "PreferNoSchedule" | "NoExecute")
+        .then_some((key, value, effect))
+}
+
+fn taint(scalar: Scalar<'_>) -> Result<String, Refusal> {
+    let advice = "Write KEY:EFFECT or KEY=VALUE:EFFECT, with the effect NoSchedule, PreferNoSchedule or NoExecute.";
+    let (key, value, _) =
+        split_taint(scalar.text).ok_or_else(|| Refusal::malformed("is not a taint", advice))?;
+    label_key(Scalar {
+        text: key,
+        plain: false,
+    })?;
+    label_value(Scalar {
+        text: value,
+        plain: false,
+    })?;
+    Ok(scalar.text.to_owned())
+}
+
+/// It becomes a directory name on the nodes.
+fn registry(scalar: Scalar<'_>) -> Result<String, Refusal> {
+    let (host, port) = scalar.text.split_once(':').unwrap_or((scalar.text, "443"));
+    if host.split('.').all(scalars::is_dns_label) && port.parse::<u16>().is_ok() {
+        return Ok(scalar.text.to_owned());
+    }
+    Err(Refusal::malformed(
+        "is not a registry",
+        "Write HOST or HOST:PORT, for example docker.io.",
+    ))
+}
+
+/// It needs no escaping in containerd's configuration, and has no credentials.
+fn mirror(scalar: Scalar<'_>) -> Result<String, Refusal> {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:[]".contains(&byte);
+    match scalar.text.split_once("://") {
+        Some(("http" | "https", rest)) if !rest.is_empty() && rest.bytes().all(allowed) => {
+            Ok(scalar.text.to_owned())
+        }
+        _ => Err(Refusal::secret(
+            "is not the URL of a mirror",
+            "Write it without credentials, for example https://mirror.example.org.",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::spec::{ClusterSpec, ValidSpec};
+
+    fn parse(nodes: &str) -> Option<ValidSpec> {
+        let text = format!(
+            "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  vip: {{addresses: [10.77.0.100/24]}}\n  \
+             controlPlane: {{kubernetesVersion: v1.34.3, bundle: /b}}\n  nodes: {{{nodes}}}\n"
+        );
+        ClusterSpec::parse(&text).ok()
+    }
+
+    #[test]
+    fn nodes_round_trip_through_the_stored_text() {
+        let nodes = "bundle: /n, network: none, labels: {a: '1'}, taints: ['a=b:NoExecute'], registryMirrors: {docker.io: 'http://m.test'}";
+        let spec = parse(nodes).unwrap();
+        assert_eq!(spec.nodes.as_ref().unwrap().taints, ["a=b:NoExecute"]);
+        assert_eq!(ClusterSpec::parse_stored(&spec.to_yaml()).unwrap(), spec);
+    }
+
+    #[test]
+    fn invalid_node_settings_are_refused() {
+        assert!(parse("network: none").is_none());
+        for field in [
+            "maxUnavailable: 0",
+            "taints: ['a:Never']",
+            "registryMirrors: {'..': 'http://m.test'}",
+            "registryMirrors: {docker.io: 'https://a:b@m.test'}",
+        ] {
+            assert!(parse(&format!("bundle: /n, {field}")).is_none(), "{field}");
+        }
+    }
+}

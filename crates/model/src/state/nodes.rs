@@ -1,0 +1,91 @@
+//! The nodes that khactl runs, and the hosts that are drained. All of it requires feature level 2.
+
+mod records;
+#[cfg(test)]
+mod tests;
+mod turns;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterState, Refused};
+
+pub use records::{NODES_MAX, NodeRecord, RecordCommand};
+pub use turns::{NodeTurn, TurnCommand};
+
+/// Every map is by host name, which members and nodes share.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Nodes {
+    pub records: BTreeMap<String, NodeRecord>,
+    /// Removed hosts whose Node objects the leader has yet to delete.
+    pub removed: BTreeSet<String>,
+    /// The members and nodes in maintenance, and since when, in milliseconds since the Unix epoch.
+    pub maintenance: BTreeMap<String, i64>,
+    /// Each host's last turn; see [`ClusterState::node_turn`].
+    pub turns: BTreeMap<String, NodeTurn>,
+    /// The directory that becomes `spec.nodes.bundle` when the control plane's upgrade is complete.
+    pub next_bundle: Option<String>,
+}
+
+impl Nodes {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Also ends the host's turn, so that a removed host blocks no operation.
+    pub(super) fn forget(&mut self, name: &str) {
+        if self.records.remove(name).is_some() {
+            self.removed.insert(name.to_owned());
+        }
+        self.maintenance.remove(name);
+        self.turns.remove(name);
+    }
+}
+
+/// The log stores it as JSON, so the names of its variants and fields never change. An agent rejects those that it does not know.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeCommand {
+    Record(RecordCommand),
+    Turn(TurnCommand),
+}
+
+impl NodeCommand {
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a command has only text keys")
+    }
+
+    pub fn from_json(json: &str) -> Option<Self> {
+        serde_json::from_str(json).ok()
+    }
+
+    pub(super) fn audit_text(&self) -> Option<String> {
+        match self {
+            Self::Record(command) => command.audit_text(),
+            Self::Turn(command) => command.audit_text(),
+        }
+    }
+}
+
+impl ClusterState {
+    pub(super) fn change_nodes(
+        &mut self,
+        command: &NodeCommand,
+        at_ms: i64,
+    ) -> Result<u64, Refused> {
+        match command {
+            NodeCommand::Record(command) => self.change_node_record(command, at_ms)?,
+            NodeCommand::Turn(command) => self.change_node_turn(command, at_ms)?,
+        }
+        Ok(0)
+    }
+}
+
+fn not_found(name: &str) -> Refused {
+    Refused::new(
+        khactl_errors::codes::HOST_NOT_FOUND,
+        format!("there is no host {name}"),
+        "`khactl status` lists the members, and `khactl node list` the nodes",
+    )
+}
