@@ -1,4 +1,4 @@
-//! Distributes the spec's bundle and an upgrade's bundle. A host that lacks one fetches it from its peers, so one import is enough for
+//! Distributes the bundles of the spec and of an upgrade. A host that lacks one fetches it from its peers, so one import is enough for
 //! a cluster.
 //!
 //! ```text
@@ -9,6 +9,7 @@
 
 pub(crate) mod fetched;
 pub(crate) mod former;
+pub(crate) mod nodes;
 mod pull;
 
 use khactl_host::bundle::{MANIFEST, MANIFEST_BYTES_MAX, Manifest};
@@ -35,14 +36,15 @@ pub(crate) const IMPORT_LOCALLY_ADVICE: &str = "import the bundle on this host t
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RequiredBundle {
     pub directory: PathBuf,
-    kubernetes: String,
+    /// `None` for a node bundle, whose version the spec does not state.
+    kubernetes: Option<String>,
 }
 
 impl RequiredBundle {
     fn of(spec: &ValidSpec) -> Option<Self> {
         Some(Self {
             directory: PathBuf::from(spec.control_plane.bundle.as_ref()?),
-            kubernetes: spec.control_plane.kubernetes_version?.to_string(),
+            kubernetes: Some(spec.control_plane.kubernetes_version?.to_string()),
         })
     }
 
@@ -56,15 +58,49 @@ impl RequiredBundle {
         let to = state.upgrade_target()?;
         Some(Self {
             directory: PathBuf::from(to.bundle),
-            kubernetes: to.kubernetes,
+            kubernetes: Some(to.kubernetes),
         })
     }
 
-    /// The bundles of the active spec and of the upgrade in progress.
+    fn for_nodes(directory: &str) -> Self {
+        Self {
+            directory: PathBuf::from(directory),
+            kubernetes: None,
+        }
+    }
+
+    /// The node bundles of the active spec and of the upgrade in progress.
+    pub(crate) fn of_nodes(state: &ClusterState) -> Vec<Self> {
+        let spec = state.readable_spec();
+        let nodes = spec.as_ref().and_then(|spec| spec.nodes.as_ref());
+        let active = nodes.map(|nodes| nodes.bundle.as_str());
+        active
+            .into_iter()
+            .chain(state.nodes.next_bundle.as_deref())
+            .map(Self::for_nodes)
+            .collect()
+    }
+
+    /// Why a member's bundle with that manifest is not this one.
+    fn mismatch(&self, manifest: &Manifest) -> Option<String> {
+        match &self.kubernetes {
+            None => manifest.node_fault(),
+            Some(_) if manifest.is_for_nodes() => Some("its bundle is a node bundle".to_owned()),
+            Some(required) => (manifest.kubernetes != *required).then(|| {
+                format!(
+                    "its bundle contains Kubernetes {}, but {required} is required",
+                    manifest.kubernetes
+                )
+            }),
+        }
+    }
+
+    /// The bundles of the active spec and of the upgrade in progress, the control plane's first.
     pub(crate) fn all(state: &ClusterState) -> Vec<Self> {
         Self::of_state(state)
             .into_iter()
             .chain(Self::of_upgrade(state))
+            .chain(Self::of_nodes(state))
             .collect()
     }
 

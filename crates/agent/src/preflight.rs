@@ -86,10 +86,10 @@ pub(crate) async fn findings(agent: &Agent, options: &Options) -> Vec<Finding> {
         }
     };
     all.extend(check(agent, spec, file, Ports::All).await);
-    if options.joins
-        && let Some(spec) = spec
-    {
-        bundle::allow_fetchable(&mut all, spec, host_arch()).await;
+    match spec {
+        Some(spec) if options.joins => bundle::allow_fetchable(&mut all, spec, host_arch()).await,
+        Some(spec) => all.extend(bundle::node_finding(spec).await),
+        None => {}
     }
     // The scheduling delay is measured afterwards, because the disk test would distort it.
     let ((measured, fsync_p99_us), paths, vip, conflict) = tokio::join!(

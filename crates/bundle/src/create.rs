@@ -16,7 +16,9 @@ use crate::download::{BackoffPolicy, Downloads, Progress};
 use crate::elf;
 use crate::error::BundleError;
 use crate::manifest::{BINARY_BYTES_MAX, BinaryEntry, MANIFEST, Manifest};
-use crate::source::{self, ETCD, ETCD_SINCE_3_5, KUBERNETES, Source};
+use crate::node::{Image, NodeOptions, image};
+use crate::release::{Artifact, Release};
+use crate::source::{self, Source};
 use crate::staging::make_directory;
 
 /// The bundle to create.
@@ -24,8 +26,7 @@ use crate::staging::make_directory;
 pub struct BundleOptions {
     /// Version of Kubernetes, with or without the `v`.
     pub kubernetes: String,
-    /// Version of etcd, with or without the `v`.
-    pub etcd: String,
+    pub contents: Contents,
     /// The Debian architecture name.
     pub arch: String,
     pub source: Source,
@@ -34,6 +35,13 @@ pub struct BundleOptions {
     /// bundle's directory.
     pub out: PathBuf,
     pub backoff: BackoffPolicy,
+}
+
+/// The kind of a bundle. Versions are with or without the `v`.
+#[derive(Debug, Clone)]
+pub enum Contents {
+    ControlPlane { etcd: String },
+    Nodes(NodeOptions),
 }
 
 /// A newly created archive.
@@ -56,9 +64,16 @@ pub fn create(
     options: &BundleOptions,
     on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Created, BundleError> {
-    let (kubernetes, etcd, arch) = options.release()?;
+    let Release {
+        kubernetes,
+        etcd,
+        arch,
+    } = options.release()?;
     let into_directory = options.out.is_dir();
-    let stem = format!("khactl-bundle-{kubernetes}-etcd-{etcd}-{arch}");
+    let stem = match options.contents {
+        Contents::ControlPlane { .. } => format!("khactl-bundle-{kubernetes}-etcd-{etcd}-{arch}"),
+        Contents::Nodes(_) => format!("khactl-nodes-{kubernetes}-{arch}"),
+    };
     let begun = if into_directory {
         options.out.join(&stem)
     } else {
@@ -66,7 +81,7 @@ pub fn create(
     };
     let parts = with_suffix(&begun, ".parts");
 
-    let (directory, manifest) = gather(options, &parts, on_progress)?;
+    let (paths, manifest) = gather(options, &parts, on_progress)?;
     on_progress(Progress::Packing);
     let text = manifest.bytes();
     let digest = digest::of_bytes(&text);
@@ -76,7 +91,7 @@ pub fn create(
         options.out.clone()
     };
     let partial = with_suffix(&out, ".partial");
-    archive::pack(&manifest, |binary| directory.join(binary), &partial)?;
+    archive::pack(&manifest, |binary| paths[binary].clone(), &partial)?;
     let (size, sha256) = measure(&partial)?;
     fs::rename(&partial, &out).map_err(BundleError::file("write", &out))?;
     if parts.is_dir() {
@@ -91,58 +106,63 @@ pub fn create(
 }
 
 impl BundleOptions {
-    /// The Kubernetes version, the etcd version and the architecture, validated and spelled as in a manifest.
-    fn release(&self) -> Result<(String, String, String), BundleError> {
+    fn release(&self) -> Result<Release, BundleError> {
         let kubernetes = source::version("the Kubernetes version", &self.kubernetes)?;
-        let etcd = source::version("the etcd version", &self.etcd)?;
-        Ok((format!("v{kubernetes}"), etcd, source::arch(&self.arch)?))
+        Ok(Release {
+            kubernetes: format!("v{kubernetes}"),
+            etcd: match &self.contents {
+                Contents::ControlPlane { etcd } => source::version("the etcd version", etcd)?,
+                Contents::Nodes(_) => String::new(),
+            },
+            arch: source::arch(&self.arch)?,
+        })
     }
 }
 
-/// Returns the directory with the verified binaries, and their manifest. Downloads go to `parts`.
+/// Returns the path of each verified file by its name in the bundle, and their manifest. Downloads go to `parts`.
 pub(crate) fn gather(
     options: &BundleOptions,
     parts: &Path,
     on_progress: &mut dyn FnMut(Progress<'_>),
-) -> Result<(PathBuf, Manifest), BundleError> {
-    let (kubernetes, etcd, arch) = options.release()?;
-    let wanted = Wanted {
-        kubernetes: &kubernetes,
-        etcd: &etcd,
-        arch: &arch,
+) -> Result<(BTreeMap<String, PathBuf>, Manifest), BundleError> {
+    let release = options.release()?;
+    let local = match &options.source {
+        Source::Directory(directory) => Some(directory.as_path()),
+        _ => None,
     };
-    let directory = match &options.source {
-        Source::Directory(directory) => directory.clone(),
-        site => {
-            make_directory(parts)?;
-            let mut downloads = Downloads::new(&options.access, options.backoff, on_progress);
-            fetch(site, &wanted, parts, &mut downloads)?;
-            parts.to_owned()
+    let directory = local.unwrap_or(parts);
+    let text = fs::read(directory.join(MANIFEST)).ok();
+    let existing = text
+        .as_deref()
+        .map(Manifest::parse)
+        .transpose()
+        .map_err(|reason| BundleError::Manifest { reason })?;
+    let (artifacts, images) = match &options.contents {
+        Contents::ControlPlane { .. } => (release.control_plane(&options.source), BTreeMap::new()),
+        Contents::Nodes(nodes) => {
+            let kept = existing
+                .iter()
+                .flat_map(Manifest::images)
+                .map(|entry| Image {
+                    reference: entry.version.clone(),
+                    archive: directory.join(&entry.file),
+                });
+            (
+                release.nodes(&options.source, nodes, existing.as_ref())?,
+                image::by_file_name(kept.chain(nodes.images.iter().cloned()))?,
+            )
         }
     };
-    let manifest = wanted.manifest(&directory)?;
-    Ok((directory, manifest))
-}
-
-struct Wanted<'a> {
-    kubernetes: &'a str,
-    etcd: &'a str,
-    arch: &'a str,
-}
-
-impl Wanted<'_> {
-    fn binaries(&self) -> Vec<&'static str> {
-        let mut binaries: Vec<_> = KUBERNETES.into_iter().chain(ETCD).collect();
-        if has_etcdutl(self.etcd) {
-            binaries.push(ETCD_SINCE_3_5);
+    if local.is_none() {
+        make_directory(parts)?;
+        let mut downloads = Downloads::new(&options.access, options.backoff, on_progress);
+        for artifact in &artifacts {
+            fetch(artifact, parts, &mut downloads)?;
         }
-        binaries
     }
-
-    /// Builds the manifest of the binaries in `directory`. They must match any manifest or checksum files that are already there.
-    fn manifest(&self, directory: &Path) -> Result<Manifest, BundleError> {
-        let mut binaries = BTreeMap::new();
-        for binary in self.binaries() {
+    let (mut paths, mut programs) = (BTreeMap::new(), BTreeMap::new());
+    for artifact in artifacts {
+        for binary in artifact.binaries {
             let path = directory.join(binary);
             if !path.is_file() {
                 return Err(BundleError::BinaryMissing {
@@ -150,101 +170,116 @@ impl Wanted<'_> {
                     binary: binary.to_owned(),
                 });
             }
-            elf::check(binary, &path, self.arch)?;
-            let (size, sha256) = measure(&path)?;
-            let beside = directory.join(format!("{binary}.sha256"));
-            if let Ok(text) = fs::read_to_string(&beside) {
-                let expected = sum_in(&text, binary, &beside.display().to_string())?;
-                check_sum(&path.display().to_string(), &expected, &sha256)?;
-            }
-            let version = if KUBERNETES.contains(&binary) {
-                self.kubernetes
-            } else {
-                self.etcd
-            };
-            binaries.insert(
+            elf::check(binary, &path, &release.arch)?;
+            programs.insert(
                 binary.to_owned(),
-                BinaryEntry {
-                    file: binary.into(),
-                    version: version.to_owned(),
-                    sha256,
-                    size,
-                },
+                entry_of(binary, &path, &artifact.version)?,
             );
+            paths.insert(binary.to_owned(), path);
         }
-        let manifest = Manifest {
-            kubernetes: self.kubernetes.to_owned(),
-            etcd: self.etcd.to_owned(),
-            arch: self.arch.to_owned(),
-            programs: binaries,
-        };
-        self.check_existing_manifest(directory, &manifest)?;
-        Ok(manifest)
     }
-
-    /// If `directory` is itself a bundle, checks that its manifest agrees.
-    fn check_existing_manifest(
-        &self,
-        directory: &Path,
-        manifest: &Manifest,
-    ) -> Result<(), BundleError> {
-        let Ok(text) = fs::read(directory.join(MANIFEST)) else {
-            return Ok(());
-        };
-        let there = Manifest::parse(&text).map_err(|reason| BundleError::Manifest { reason })?;
-        for (what, found, wanted) in [
-            ("kubernetes", &there.kubernetes, self.kubernetes),
-            ("etcd", &there.etcd, self.etcd),
-            ("arch", &there.arch, self.arch),
-        ] {
-            if found != wanted {
-                return Err(BundleError::Manifest {
-                    reason: format!(
-                        "{what} in {} is {found}, but {wanted} was requested",
-                        directory.display()
-                    ),
-                });
-            }
-        }
-        for (binary, entry) in &manifest.programs {
-            let listed = there.programs.get(binary);
-            if let Some(listed) = listed.filter(|listed| listed.sha256 != entry.sha256) {
-                return Err(BundleError::Altered {
-                    binary: binary.clone(),
-                    expected: format!("SHA-256 {}", listed.sha256),
-                    found: format!("SHA-256 {}", entry.sha256),
-                });
-            }
-        }
-        Ok(())
+    for (name, image) in images {
+        programs.insert(
+            name.clone(),
+            entry_of(&name, &image.archive, &image.reference)?,
+        );
+        paths.insert(name, image.archive);
     }
+    let manifest = Manifest {
+        kubernetes: release.kubernetes,
+        etcd: release.etcd,
+        arch: release.arch,
+        programs,
+    };
+    if let Some(existing) = &existing {
+        check_existing_manifest(directory, existing, &manifest, &paths)?;
+    }
+    Ok((paths, manifest))
 }
 
-/// Downloads every binary into `parts` and verifies its checksum.
+/// The file must match a checksum file beside it, if there is one.
+fn entry_of(name: &str, path: &Path, version: &str) -> Result<BinaryEntry, BundleError> {
+    let (size, sha256) = measure(path)?;
+    let beside = with_suffix(path, ".sha256");
+    if let Ok(text) = fs::read_to_string(&beside) {
+        let file = path.file_name().unwrap_or_default().to_string_lossy();
+        let expected = sum_in(&text, &file, &beside.display().to_string())?;
+        check_sum(&path.display().to_string(), &expected, &sha256)?;
+    }
+    Ok(BinaryEntry {
+        file: name.into(),
+        version: version.to_owned(),
+        sha256,
+        size,
+    })
+}
+
+/// For a source `directory` that is itself a bundle, checks that its manifest agrees about the files taken from it.
+fn check_existing_manifest(
+    directory: &Path,
+    existing: &Manifest,
+    manifest: &Manifest,
+    paths: &BTreeMap<String, PathBuf>,
+) -> Result<(), BundleError> {
+    for (what, found, wanted) in [
+        ("kubernetes", &existing.kubernetes, &manifest.kubernetes),
+        ("etcd", &existing.etcd, &manifest.etcd),
+        ("arch", &existing.arch, &manifest.arch),
+    ] {
+        if found != wanted {
+            let [found, wanted] = [found, wanted].map(|text| {
+                if text.is_empty() {
+                    "none"
+                } else {
+                    text.as_str()
+                }
+            });
+            return Err(BundleError::Manifest {
+                reason: format!(
+                    "{what} in {} is {found}, but {wanted} was requested",
+                    directory.display()
+                ),
+            });
+        }
+    }
+    for (binary, entry) in &manifest.programs {
+        let listed = existing
+            .programs
+            .iter()
+            .find(|(name, _)| directory.join(name) == paths[binary]);
+        if let Some((name, listed)) = listed
+            && listed.sha256 != entry.sha256
+        {
+            return Err(BundleError::Altered {
+                binary: name.clone(),
+                expected: format!("SHA-256 {}", listed.sha256),
+                found: format!("SHA-256 {}", entry.sha256),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Downloads an artifact, verifies its checksum, and leaves its binaries in `parts`.
 fn fetch(
-    site: &Source,
-    wanted: &Wanted<'_>,
+    artifact: &Artifact,
     parts: &Path,
     downloads: &mut Downloads<'_>,
 ) -> Result<(), BundleError> {
-    for binary in KUBERNETES {
-        let url = site.kubernetes(wanted.kubernetes, wanted.arch, binary);
-        let list = format!("{url}.sha256");
-        let expected = sum_in(&downloads.text(&list)?, binary, &list)?;
-        downloads.file(&url, &expected, &parts.join(binary))?;
-    }
-    let release = site.etcd(wanted.etcd);
-    let name = format!("etcd-v{}-linux-{}", wanted.etcd, wanted.arch);
-    let archive = format!("{name}.tar.gz");
-    let list = format!("{release}/SHA256SUMS");
-    let expected = sum_in(&downloads.text(&list)?, &archive, &list)?;
-    let path = parts.join(&archive);
-    downloads.file(&format!("{release}/{archive}"), &expected, &path)?;
-    let mut binaries: Vec<_> = ETCD.into();
-    if has_etcdutl(wanted.etcd) {
-        binaries.push(ETCD_SINCE_3_5);
-    }
-    extract(&path, &name, &binaries, parts)
+    let Artifact {
+        url,
+        checksums,
+        binaries,
+        ..
+    } = artifact;
+    let file = url.rsplit('/').next().unwrap_or_default();
+    let expected = sum_in(&downloads.text(checksums)?, file, checksums)?;
+    let Some(prefix) = &artifact.prefix else {
+        return downloads.file(url, &expected, &parts.join(binaries[0]));
+    };
+    let path = parts.join(file);
+    downloads.file(url, &expected, &path)?;
+    extract(&path, prefix, binaries, parts)
 }
 
 /// The SHA-256 of `file` in a list of `DIGEST  NAME` lines, or a text that is a digest alone.
@@ -266,8 +301,8 @@ fn sum_in(list: &str, file: &str, location: &str) -> Result<String, BundleError>
         })
 }
 
-/// Extracts only the named binaries from an etcd release archive.
-fn extract(path: &Path, top: &str, binaries: &[&str], into: &Path) -> Result<(), BundleError> {
+/// Extracts only the named binaries from a release archive.
+fn extract(path: &Path, prefix: &str, binaries: &[&str], into: &Path) -> Result<(), BundleError> {
     let damaged = |error: io::Error| BundleError::Damaged {
         path: path.to_owned(),
         reason: error.to_string(),
@@ -279,7 +314,7 @@ fn extract(path: &Path, top: &str, binaries: &[&str], into: &Path) -> Result<(),
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let wanted = binaries
             .iter()
-            .find(|binary| name == format!("{top}/{binary}"));
+            .find(|binary| name.trim_start_matches("./") == format!("{prefix}{binary}"));
         let Some(binary) = wanted else {
             continue;
         };
@@ -315,14 +350,6 @@ fn check_sum(what: &str, expected: &str, found: &str) -> Result<(), BundleError>
         expected: expected.to_owned(),
         found: found.to_owned(),
     })
-}
-
-/// etcd took `etcdutl` out of `etcdctl` with 3.5.
-fn has_etcdutl(version: &str) -> bool {
-    let mut numbers = version
-        .split('.')
-        .map(|part| part.parse::<u32>().unwrap_or(0));
-    (numbers.next(), numbers.next()) >= (Some(3), Some(5))
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

@@ -115,6 +115,9 @@ pub enum BundleError {
     /// The bundle does not have the requested digest.
     #[error("the bundle's digest is {found}, but {expected} was expected; nothing was changed")]
     WrongDigest { expected: String, found: String },
+    /// An image cannot be part of a node bundle.
+    #[error("cannot include the image {reference}: {reason}")]
+    Image { reference: String, reason: String },
     /// A different bundle has the name already.
     #[error(
         "{} contains another bundle ({found}) that may be in use; import this one with a different --name, or move the existing one",
@@ -128,7 +131,7 @@ pub enum BundleError {
 }
 
 impl BundleError {
-    /// `KHA12…`; docs/errors.md has a row for each.
+    /// docs/errors.md has a row for each.
     pub fn code(&self) -> &'static str {
         match self {
             Self::File { .. } => codes::BUNDLE_IO,
@@ -144,6 +147,7 @@ impl BundleError {
             Self::Altered { .. } => codes::BUNDLE_MODIFIED,
             Self::WrongArchitecture { .. } => codes::BUNDLE_WRONG_ARCHITECTURE,
             Self::WrongDigest { .. } => codes::BUNDLE_DIGEST_MISMATCH,
+            Self::Image { .. } => codes::NODE_BUNDLE_IMAGE_INVALID,
             Self::NameTaken { .. } => codes::BUNDLE_DESTINATION_IN_USE,
             Self::Untrusted { .. } => codes::MIRROR_CERTIFICATE_INVALID,
         }

@@ -1,4 +1,4 @@
-//! Bundles: the binaries of a control plane in one archive, with a manifest of their digests.
+//! Bundles: the binaries of a control plane or of a node in one archive, with a manifest of their digests.
 //!
 //! ```text
 //! create: upstream, mirror or directory ─► verified binaries ─► one file, named by its digest
@@ -18,12 +18,13 @@ mod elf;
 mod error;
 mod manifest;
 pub mod node;
+mod release;
 mod source;
 mod staging;
 mod store;
 
 pub use access::Access;
-pub use create::{BundleOptions, Created, create};
+pub use create::{BundleOptions, Contents, Created, create};
 pub use download::{BackoffPolicy, Progress};
 pub use error::BundleError;
 pub use manifest::{BinaryEntry, MANIFEST, MANIFEST_BYTES_MAX, Manifest, host_arch};

@@ -14,8 +14,8 @@ pub const MANIFEST: &str = "manifest.json";
 pub const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 /// The largest control-plane binary has 130 MB.
 pub(crate) const BINARY_BYTES_MAX: u64 = 1 << 30;
-/// Six to eight are usual.
-const BINARIES_MAX: usize = 32;
+/// A node bundle has nine, and its images.
+pub(crate) const BINARIES_MAX: usize = 32;
 
 /// The contents of `manifest.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ const BINARIES_MAX: usize = 32;
 pub struct Manifest {
     /// Version of Kubernetes, for example `v1.20.2`.
     pub kubernetes: String,
-    /// Version of etcd, for example `3.5.16`.
+    /// Version of etcd, for example `3.5.16`. Empty in a node bundle.
     pub etcd: String,
     /// The Debian architecture name, for example `amd64`.
     pub arch: String,

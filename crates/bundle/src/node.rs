@@ -1,6 +1,15 @@
 //! The layout of a node bundle. It is a flat bundle with an ordinary [`Manifest`], whose `etcd` is empty.
 
+pub(crate) mod image;
+
 use crate::{BinaryEntry, Manifest};
+
+pub use image::Image;
+
+/// From containerd's line with long-term support.
+pub const DEFAULT_CONTAINERD: &str = "2.3.5";
+pub const DEFAULT_RUNC: &str = "1.4.3";
+pub const DEFAULT_CNI_PLUGINS: &str = "1.9.1";
 
 /// The kubelet and the container runtime.
 pub const BINARIES: [&str; 5] = [
@@ -17,9 +26,36 @@ pub const IMAGE_PREFIX: &str = "image-";
 /// The archive of the sandbox image, if the bundle has one.
 pub const PAUSE_IMAGE: &str = "image-pause.tar";
 
+/// What a new node bundle contains beside the kubelet. An absent version is the default, or that of the source directory.
+#[derive(Debug, Clone, Default)]
+pub struct NodeOptions {
+    pub containerd: Option<String>,
+    pub runc: Option<String>,
+    pub cni_plugins: Option<String>,
+    pub images: Vec<Image>,
+}
+
+/// The default name of a node bundle in a store.
+pub fn directory_name(kubernetes: &str) -> String {
+    format!("nodes-{kubernetes}")
+}
+
 impl Manifest {
     pub fn is_for_nodes(&self) -> bool {
         self.etcd.is_empty() && self.programs.contains_key("kubelet")
+    }
+
+    /// Why a node could not fetch or run this bundle.
+    pub fn node_fault(&self) -> Option<String> {
+        if !self.is_for_nodes() {
+            return Some("it is not a node bundle".to_owned());
+        }
+        let mut required = BINARIES.into_iter().chain(CNI_PLUGINS);
+        if let Some(binary) = required.find(|binary| !self.programs.contains_key(*binary)) {
+            return Some(format!("it does not list {binary}"));
+        }
+        let error = Self::parse_strict(&self.bytes()).err()?;
+        Some(error.to_string())
     }
 
     /// The image archives of a node bundle.

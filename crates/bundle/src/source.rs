@@ -17,14 +17,14 @@ pub(crate) const ETCD: [&str; 2] = ["etcd", "etcdctl"];
 pub(crate) const ETCD_SINCE_3_5: &str = "etcdutl";
 
 const KUBERNETES_SITE: &str = "https://dl.k8s.io";
-const ETCD_SITE: &str = "https://github.com";
+const GITHUB: &str = "https://github.com";
 
 /// Where binaries are fetched from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// The sites where the projects publish their releases.
     Upstream,
-    /// One site with the paths of both: `/release/…` and `/etcd-io/etcd/releases/download/…`.
+    /// One site with the paths of both: `/release/…` and `/OWNER/REPOSITORY/releases/download/…`.
     Mirror(String),
     /// A local directory of binaries, which may be an existing bundle.
     Directory(PathBuf),
@@ -53,11 +53,16 @@ impl Source {
 
     /// The directory of an etcd release.
     pub(crate) fn etcd(&self, version: &str) -> String {
+        self.github("etcd-io/etcd", version)
+    }
+
+    /// The directory of a release on GitHub.
+    pub(crate) fn github(&self, repository: &str, version: &str) -> String {
         let site = match self {
             Self::Mirror(site) => site,
-            _ => ETCD_SITE,
+            _ => GITHUB,
         };
-        format!("{site}/etcd-io/etcd/releases/download/v{version}")
+        format!("{site}/{repository}/releases/download/v{version}")
     }
 }
 

@@ -17,6 +17,7 @@ use crate::digest;
 use crate::elf;
 use crate::error::BundleError;
 use crate::manifest::{BinaryEntry, MANIFEST, Manifest, host_arch};
+use crate::node::IMAGE_PREFIX;
 
 /// The length of the digest prefix in a staging directory's name.
 const DIGEST_SHOWN: usize = 16;
@@ -124,8 +125,12 @@ impl Staging {
             });
         };
         let path = self.path(binary);
-        let verified = verify(binary, &path, entry)
-            .and_then(|()| elf::check(binary, &path, &self.manifest.arch));
+        let verified = verify(binary, &path, entry).and_then(|()| {
+            if self.manifest.is_for_nodes() && binary.starts_with(IMAGE_PREFIX) {
+                return Ok(());
+            }
+            elf::check(binary, &path, &self.manifest.arch)
+        });
         if verified.is_err() {
             // The next attempt rewrites the file, and reports it if that is impossible.
             let _ = fs::remove_file(&path);

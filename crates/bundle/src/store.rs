@@ -13,6 +13,7 @@ use crate::digest;
 use crate::download::Progress;
 use crate::error::BundleError;
 use crate::manifest::{MANIFEST, Manifest, is_plain_name};
+use crate::node;
 use crate::staging::{Staging, is_intact, make_directory, taken};
 
 /// An empty marker file in a bundle that khad fetched itself and may therefore delete. Imported bundles belong to the operator.
@@ -28,18 +29,24 @@ pub struct Store(PathBuf);
 /// An installed bundle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Imported {
-    /// Its directory: `controlPlane.bundle` of a spec.
+    /// Its directory: `controlPlane.bundle` or `nodes.bundle` of a spec.
     pub path: PathBuf,
     /// SHA-256 of its manifest, which covers every binary.
     pub digest: String,
     /// Version of Kubernetes.
     pub kubernetes: String,
-    /// Version of etcd.
+    /// Version of etcd; empty for a node bundle.
     pub etcd: String,
     /// The Debian architecture name.
     pub arch: String,
     /// The bundle was already installed.
     pub already: bool,
+}
+
+impl Imported {
+    pub fn is_for_nodes(&self) -> bool {
+        self.etcd.is_empty()
+    }
 }
 
 impl Store {
@@ -48,7 +55,7 @@ impl Store {
         Self(directory.into())
     }
 
-    /// Imports an archive under `name`, by default its Kubernetes version. Idempotent.
+    /// Imports an archive under `name`, by default its Kubernetes version or [`node::directory_name`]. Idempotent.
     ///
     /// # Errors
     /// The bundle is damaged, altered, for another architecture or lacks the digest `wanted`; the name is taken; an I/O error. Nothing
@@ -71,7 +78,12 @@ impl Store {
             });
         }
         let manifest = Manifest::parse_strict(&text)?;
-        let name = name.unwrap_or(&manifest.kubernetes);
+        let usual = if manifest.is_for_nodes() {
+            node::directory_name(&manifest.kubernetes)
+        } else {
+            manifest.kubernetes.clone()
+        };
+        let name = name.unwrap_or(&usual);
         if !is_plain_name(name) {
             return Err(BundleError::Argument {
                 what: "the bundle's name",
@@ -122,7 +134,7 @@ impl Store {
         Ok(imported(false))
     }
 
-    /// Lists the bundles by name, skipping directories without a valid manifest.
+    /// Lists the bundles by name, node bundles last, skipping directories without a valid manifest.
     ///
     /// # Errors
     /// The directory cannot be read.
@@ -148,7 +160,7 @@ impl Store {
                 })
             })
             .collect();
-        found.sort_by(|a, b| a.path.cmp(&b.path));
+        found.sort_by_key(|bundle| (bundle.is_for_nodes(), bundle.path.clone()));
         Ok(found)
     }
 
@@ -203,12 +215,12 @@ pub fn install(
     if fs::symlink_metadata(target).is_ok() && fs::remove_dir(target).is_err() {
         return Err(taken(target));
     }
-    let (directory, manifest) = gather(options, &store.0.join(DOWNLOAD), on_progress)?;
+    let (paths, manifest) = gather(options, &store.0.join(DOWNLOAD), on_progress)?;
     let staging = Staging::begin(target, &manifest.bytes())?;
     mark_operator_owned(&staging.path(""))?;
-    for binary in manifest.programs.keys() {
+    for (binary, from) in &paths {
         let path = staging.path(binary);
-        if let Err(error) = fs::copy(directory.join(binary), &path) {
+        if let Err(error) = fs::copy(from, &path) {
             // The first error is the one to report; the next run clears what is left.
             let _ = staging.discard();
             return Err(BundleError::file("write", &path)(error));

@@ -1,11 +1,13 @@
 //! What upgrades leave on a host: bundles that are no longer used, and the safety backup.
 
+use khactl_bundle::FETCHED;
 use khactl_errors::{chain, codes};
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::{RequiredBundle, fetched};
+use super::{RequiredBundle, fetched, nodes};
 use crate::config::Config;
 use crate::state::local_store::SAFETY_BACKUP;
 
@@ -37,6 +39,31 @@ pub(super) async fn prune(config: &Config, state: &ClusterState) {
     {
         if let Err(error) = fetched::remove_one(bundle).await {
             tracing::warn!(error = %chain(&error), "an unused bundle was not deleted");
+        }
+    }
+}
+
+/// Of the `candidates` that khad fetched, deletes the unused node bundles except the one fetched last.
+pub(super) async fn prune_node_bundles(candidates: BTreeSet<PathBuf>, used: &[RequiredBundle]) {
+    // The spec may name a bundle through a symbolic link.
+    let used: Vec<_> = used
+        .iter()
+        .map(|wanted| wanted.directory.canonicalize().ok())
+        .collect();
+    let mut unused = Vec::new();
+    for bundle in candidates {
+        if !used.contains(&bundle.canonicalize().ok())
+            && nodes::digest(&bundle.to_string_lossy()).await.is_some()
+        {
+            let marker = bundle.join(FETCHED).metadata();
+            unused.push((marker.and_then(|found| found.modified()).ok(), bundle));
+        }
+    }
+    unused.sort();
+    unused.pop();
+    for (_, bundle) in unused {
+        if let Err(error) = fetched::remove_one(&bundle).await {
+            tracing::warn!(error = %chain(&error), "an unused node bundle was not deleted");
         }
     }
 }
@@ -73,4 +100,25 @@ fn bytes_in(directory: &Path) -> u64 {
         .filter_map(|entry| entry.metadata().ok())
         .map(|found| found.len())
         .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn pruning_keeps_the_used_and_the_previous_node_bundle() {
+        let dir = tempfile::tempdir().unwrap();
+        let bundles = [("a", "3.5.30"), ("b", ""), ("c", ""), ("d", "")].map(|(name, etcd)| {
+            let path = dir.path().join(name);
+            nodes::tests::write_bundle(&path, "v1.34.3", etcd);
+            std::fs::write(path.join(FETCHED), "").unwrap();
+            path
+        });
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink(&bundles[1], &link).unwrap();
+        let used = [RequiredBundle::for_nodes(link.to_str().unwrap())];
+        prune_node_bundles(bundles.clone().into(), &used).await;
+        assert_eq!(bundles.map(|path| path.exists()), [true, true, false, true]);
+    }
 }

@@ -15,14 +15,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::sync::watch;
 use tonic::transport::Channel;
 
-use super::{IMPORT_LOCALLY_ADVICE, RequiredBundle, fetched, former, write_blocker};
+use super::{IMPORT_LOCALLY_ADVICE, RequiredBundle, fetched, former, nodes, write_blocker};
 use crate::error::AgentError;
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
 use crate::state::member::Member;
-use crate::state::views::Views;
 use crate::time;
 
 const CONTEXT: &str = "fetch the bundle from the other hosts";
@@ -72,7 +72,17 @@ async fn run(member: &Member, digests: &DigestCache) {
         } else {
             POLL_INTERVAL
         };
-        publish_problem(&member.views, problem);
+        publish_problem(&member.views.bundle_problem, problem);
+        // Last, and only as an advisory, because the control plane does not need them.
+        let advisory = ensure_node_bundles(member, &state, digests)
+            .await
+            .err()
+            .map(|error| Problem {
+                code: codes::NODE_BUNDLE_NOT_ON_MEMBER.to_owned(),
+                text: format!("this host cannot serve the node bundle: {}", error.cause),
+                ..crate::error::problem(&member.cluster.record.host_name, &error)
+            });
+        publish_problem(&member.views.node_bundle_advisory, advisory);
         let _ = tokio::time::timeout(pause, applied.changed()).await;
     }
 }
@@ -139,6 +149,46 @@ async fn ensure_bundles(
     }
 }
 
+/// Fetches and verifies the node bundles. One that no member has does not hold up the other.
+async fn ensure_node_bundles(
+    member: &Member,
+    state: &ClusterState,
+    digests: &DigestCache,
+) -> Result<(), AgentError> {
+    let used = RequiredBundle::of_nodes(state);
+    let mut outcome = Ok(());
+    for wanted in &used {
+        let ensured = ensure_node_bundle(member, wanted, digests).await;
+        outcome = outcome.and(ensured);
+    }
+    if outcome.is_ok() && !used.is_empty() && member.cluster.confirmed.load(Ordering::Acquire) {
+        former::prune_node_bundles(fetched::directories(&member.cluster.config), &used).await;
+    }
+    outcome
+}
+
+async fn ensure_node_bundle(
+    member: &Member,
+    wanted: &RequiredBundle,
+    digests: &DigestCache,
+) -> Result<(), AgentError> {
+    let directory = &wanted.directory;
+    if wanted.manifest().await.is_none() {
+        fetch(&member.cluster, wanted).await?;
+        tracing::info!(directory = %directory.display(), "the node bundle is available");
+    }
+    nodes::verify(directory, digests)
+        .await
+        .map(drop)
+        .map_err(|error| AgentError {
+            advice: format!(
+                "move {} away on this host, which then fetches it from another, or import it again",
+                directory.display()
+            ),
+            ..error
+        })
+}
+
 /// Running components do not notice a damaged manifest, but none of them can be started again.
 async fn check_manifest(state: &ClusterState, digests: &DigestCache) -> Result<(), AgentError> {
     let Some(RequiredBundle { directory, .. }) = RequiredBundle::of_state(state) else {
@@ -156,8 +206,8 @@ async fn check_manifest(state: &ClusterState, digests: &DigestCache) -> Result<(
 }
 
 /// Publishes a problem to its watchers, and logs it when it changes.
-fn publish_problem(views: &Views, problem: Option<Problem>) {
-    views.bundle_problem.send_if_modified(|known| {
+fn publish_problem(view: &watch::Sender<Option<Problem>>, problem: Option<Problem>) {
+    view.send_if_modified(|known| {
         if *known == problem {
             return false;
         }
@@ -255,11 +305,8 @@ async fn fetch_from(
         return Err("it has no bundle".to_owned());
     }
     let manifest = Manifest::parse(&text)?;
-    if manifest.kubernetes != wanted.kubernetes {
-        return Err(format!(
-            "its bundle contains Kubernetes {}, but {} is required",
-            manifest.kubernetes, wanted.kubernetes
-        ));
+    if let Some(why) = wanted.mismatch(&manifest) {
+        return Err(why);
     }
     let target = wanted.directory.clone();
     let staging = blocking(move || Staging::begin(&target, &text)).await?;

@@ -16,6 +16,7 @@ use khactl_proto::v1;
 use khactl_proto::v1::apply_config_request::Mode;
 
 use crate::backup::contents;
+use crate::bundle;
 use crate::error::AgentError;
 use crate::preflight::{
     flags, health_check, parse_spec, rollout, spec_error, spec_files, spec_warnings, vip_change,
@@ -132,6 +133,12 @@ pub(crate) async fn apply(
         if let Some(upgraded) = state.upgraded_spec(&next) {
             flags::refuse_unknown(CONTEXT, &upgraded, &changes, digests).await?;
         }
+        if node_bundle(&present) != node_bundle(&next) {
+            bundle::nodes::check_spec(&next).await?;
+            if let Some(upgraded) = state.upgraded_spec(&next) {
+                bundle::nodes::check_spec(&upgraded).await?;
+            }
+        }
         health_check::validate_change(CONTEXT, &member.cluster, &state, &present, &next).await?;
         if restarts {
             notes.extend(rollout::check(CONTEXT, member, &state, &next).await?);
@@ -182,7 +189,7 @@ fn keep_rehearsal(
     let kept = is_rehearsal(state).then(|| next.clone().for_rehearsal(record.address))?;
     let given = std::mem::replace(next, kept);
     (given != *next).then(|| {
-        "this is a rehearsal copy: the VIP, spec.endpoint, spec.backup and spec.alerts are ignored".to_owned()
+        "this is a rehearsal copy: the VIP, spec.endpoint, spec.nodes, spec.backup and spec.alerts are ignored".to_owned()
     })
 }
 
@@ -251,20 +258,36 @@ fn notes(state: &ClusterState, next: &ValidSpec, restarts: bool) -> Vec<String> 
         .collect()
 }
 
+fn node_bundle(spec: &ValidSpec) -> Option<&str> {
+    spec.nodes.as_ref().map(|nodes| nodes.bundle.as_str())
+}
+
 fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item = String> {
     let dropped = khactl_kube::health::node_restriction_dropped(next);
     // `vip_notes` covers a removed VIP.
     let stays = present.endpoint.is_some()
         || khactl_plan::spec::addresses::vips_only_in(present, next).is_empty();
+    let has_nodes = present.nodes.is_some();
+    let joined = if has_nodes {
+        "nodes joined by kubeadm"
+    } else {
+        "joined nodes"
+    };
     let moved = (stays && present.api_endpoint() != next.api_endpoint()).then(|| {
         format!(
-            "kubeconfigs and joined nodes keep using {}: point them at {} before you retire it",
+            "kubeconfigs and {joined} keep using {}: point them at {} before you retire it",
             present.api_endpoint(),
             next.api_endpoint()
         )
     });
-    let kubelet = (present.addons.kubelet != next.addons.kubelet)
-        .then(|| "nodes read spec.addons.kubelet when they join; on the others run `kubeadm upgrade node phase kubelet-config` and restart the kubelet".to_owned());
+    let reconfigured = present.addons.kubelet != next.addons.kubelet;
+    let kubelet = reconfigured.then(|| {
+        let which = if next.nodes.is_some() { "nodes joined by kubeadm" } else { "nodes" };
+        format!("{which} read spec.addons.kubelet only when they join; on existing ones run `kubeadm upgrade node phase kubelet-config` and restart the kubelet")
+    });
+    let drained = (has_nodes && (reconfigured || node_bundle(present) != node_bundle(next))).then(|| {
+        "the nodes that khactl runs are drained and updated in turn; `khactl status` shows the progress".to_owned()
+    });
     let dropped = dropped.map(|found| format!("{} ({})", found.text, found.code));
     let enabled = |spec: &ValidSpec| {
         let addons = &spec.addons;
@@ -294,12 +317,14 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
         )
     });
     let anonymous = (next.control_plane.rejects_anonymous() && !present.control_plane.rejects_anonymous()).then(|| {
-        "with anonymous-auth=false, nodes join with `kubeadm join --discovery-file`, and the health checks of an external load balancer \
+        "with anonymous-auth=false, kubeadm nodes join with `kubeadm join --discovery-file`, and the health checks of an external load balancer \
          need a client certificate or must use TCP".to_owned()
     });
-    [dropped, moved, kubelet, deleted, removed, anonymous]
-        .into_iter()
-        .flatten()
+    [
+        dropped, moved, drained, kubelet, deleted, removed, anonymous,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn unused_weights(next: &ValidSpec) -> Option<String> {

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{blocking, passed, to_proto};
-use crate::bundle::{IMPORT_LOCALLY_ADVICE, is_fetchable, write_blocker};
+use crate::bundle::{IMPORT_LOCALLY_ADVICE, is_fetchable, nodes, write_blocker};
 
 /// For `etcd --version` on a busy host.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -75,6 +75,14 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
         Ok(bundle) => bundle,
         Err(error) => return vec![invalid(codes::BUNDLE_UNUSABLE, chain(&error))],
     };
+    if bundle.manifest().is_for_nodes() {
+        return vec![blocking(
+            "bundle",
+            codes::NODE_BUNDLE_FOR_CONTROL_PLANE,
+            format!("{directory} is a node bundle, which has no control plane"),
+            "name a bundle for which `khactl bundle list` shows an etcd version",
+        )];
+    }
     let declared = spec
         .control_plane
         .kubernetes_version
@@ -136,6 +144,20 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
     let versions = versions(directory, bundle.manifest());
     findings.extend(rules::bundle::check(&versions).into_iter().map(to_proto));
     findings
+}
+
+/// Not among the quick checks, because a join and a restore work without the node bundle.
+pub(super) async fn node_finding(spec: &ValidSpec) -> Option<Finding> {
+    Some(match nodes::check_spec(spec).await {
+        Ok(manifest) => passed(
+            "bundle",
+            format!(
+                "kubelet {}, all files of the node bundle match their digests",
+                manifest?.kubernetes
+            ),
+        ),
+        Err(error) => blocking("bundle", &error.code, error.cause, &error.advice),
+    })
 }
 
 async fn noexec(directory: &str, path: &Path) -> Option<Finding> {

@@ -1,4 +1,4 @@
-//! Serves this host's bundles to other hosts. Only the files of the spec's bundle or of an upgrade in progress are accessible.
+//! Serves this host's bundles to members and nodes. Only the bundles of the spec and of an upgrade in progress are accessible.
 
 use khactl_errors::{chain, codes};
 use khactl_host::bundle::Manifest;
@@ -17,6 +17,7 @@ use crate::bundle::RequiredBundle;
 use crate::error::AgentError;
 use crate::lifecycle::membership::require_member;
 use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 
 const CONTEXT: &str = "send a bundle to another host";
 /// Well below the message size limit. A binary takes a few hundred chunks.
@@ -77,15 +78,7 @@ impl Bundle for BundleService {
             .await;
         let (wanted, text) =
             found.ok_or_else(|| unavailable("this host's bundle has changed or was removed"))?;
-        let manifest = Manifest::parse(&text).map_err(unavailable)?;
-        let entry = manifest
-            .programs
-            .get(&request.program)
-            .ok_or_else(|| unavailable("the bundle's manifest does not list that binary"))?;
-        let path = wanted.directory.join(&entry.file);
-        let file = open(&path, request.offset)
-            .await
-            .map_err(|error| unavailable(chain(&error)))?;
+        let file = open_listed(&wanted, &text, &request).await?;
         tracing::info!(
             caller,
             program = request.program,
@@ -94,6 +87,62 @@ impl Bundle for BundleService {
         );
         Ok(Response::new(Box::pin(chunks(file))))
     }
+}
+
+pub(super) type NodeChunks = futures::stream::BoxStream<'static, Result<v1::ProgramChunk, Status>>;
+
+/// The manifest of the node bundle with that digest. The caller has authorized the request.
+pub(super) async fn describe_for_node(
+    member: &Member,
+    digest: &str,
+) -> Result<v1::DescribeBundleResponse, Status> {
+    let (_, text) = find_for_node(member, digest).await?;
+    Ok(v1::DescribeBundleResponse {
+        manifest: text.into(),
+    })
+}
+
+/// One file of a node bundle. The caller has authorized the request.
+pub(super) async fn pull_for_node(
+    member: &Member,
+    request: v1::PullProgramRequest,
+) -> Result<NodeChunks, Status> {
+    let (wanted, text) = find_for_node(member, &request.digest).await?;
+    let file = open_listed(&wanted, &text, &request).await?;
+    Ok(Box::pin(chunks(file)))
+}
+
+async fn find_for_node(
+    member: &Member,
+    asked: &str,
+) -> Result<(RequiredBundle, Vec<u8>), AgentError> {
+    let bundles = RequiredBundle::of_nodes(&member.cluster.state());
+    for wanted in bundles {
+        let text = wanted.manifest().await.unwrap_or_default();
+        if digest::of_bytes(&text) == asked
+            && Manifest::parse(&text).is_ok_and(|manifest| manifest.is_for_nodes())
+        {
+            return Ok((wanted, text));
+        }
+    }
+    Err(unavailable("this member does not have that node bundle"))
+}
+
+/// Opens the requested file, if the manifest `text` lists it.
+async fn open_listed(
+    bundle: &RequiredBundle,
+    text: &[u8],
+    request: &v1::PullProgramRequest,
+) -> Result<File, AgentError> {
+    let manifest = Manifest::parse(text).map_err(unavailable)?;
+    let entry = manifest
+        .programs
+        .get(&request.program)
+        .ok_or_else(|| unavailable("the bundle's manifest does not list that binary"))?;
+    let path = bundle.directory.join(&entry.file);
+    open(&path, request.offset)
+        .await
+        .map_err(|error| unavailable(chain(&error)))
 }
 
 async fn open(path: &Path, offset: u64) -> std::io::Result<File> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use khactl_bundle::{
-    Access, BackoffPolicy, BundleOptions, Created, Source, create, digest, host_arch,
+    Access, BackoffPolicy, BundleOptions, Contents, Created, Source, create, digest, host_arch,
 };
 
 use crate::upstream::Upstream;
@@ -90,7 +90,9 @@ pub(crate) fn tar_gz(files: impl IntoIterator<Item = (String, Vec<u8>)>) -> Vec<
 pub(crate) fn options(source: Source, out: PathBuf) -> BundleOptions {
     BundleOptions {
         kubernetes: "1.30.1".to_owned(),
-        etcd: "v3.5.16".to_owned(),
+        contents: Contents::ControlPlane {
+            etcd: "v3.5.16".to_owned(),
+        },
         arch: host_arch().to_owned(),
         source,
         access: Access::default(),

@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use khactl_bundle::node::Image;
 
 /// `khactl bundle …`
 #[derive(Debug, Subcommand)]
 pub enum BundleCommand {
-    /// Download Kubernetes and etcd binaries and create a bundle; rerun to resume
+    /// Download the binaries of a control plane or a node and create a bundle; rerun to resume
     Create(BundleCreateArgs),
     /// Install a bundle on this host; the other hosts fetch it from here
     Import(BundleImportArgs),
@@ -29,8 +30,23 @@ pub struct BundleCreateArgs {
     #[arg(long, value_name = "VERSION")]
     pub kubernetes: String,
     /// The etcd version, for example v3.5.30
-    #[arg(long, value_name = "VERSION")]
-    pub etcd: String,
+    #[arg(long, value_name = "VERSION", required_unless_present = "nodes", conflicts_with_all = ["nodes", "containerd", "runc", "cni_plugins", "images"])]
+    pub etcd: Option<String>,
+    /// Create a node bundle: the kubelet, containerd, runc and the CNI plug-ins
+    #[arg(long)]
+    pub nodes: bool,
+    /// With --nodes, the containerd version [default: 2.3.5]
+    #[arg(long, value_name = "VERSION", requires = "nodes")]
+    pub containerd: Option<String>,
+    /// With --nodes, the runc version [default: 1.4.3]
+    #[arg(long, value_name = "VERSION", requires = "nodes")]
+    pub runc: Option<String>,
+    /// With --nodes, the version of the CNI plug-ins [default: 1.9.1]
+    #[arg(long, value_name = "VERSION", requires = "nodes")]
+    pub cni_plugins: Option<String>,
+    /// With --nodes, an image for every node, and its archive from `docker save`; may be repeated
+    #[arg(long = "image", value_name = "REF=ARCHIVE", requires = "nodes", value_parser = Image::parse)]
+    pub images: Vec<Image>,
     /// A directory of binaries, or a mirror with the upstream layout [default: upstream]
     #[arg(long, value_name = "DIR|URL")]
     pub from: Option<String>,
@@ -50,10 +66,52 @@ pub struct BundleImportArgs {
     /// Reject the bundle unless it has this digest
     #[arg(long, value_name = "SHA256")]
     pub digest: Option<String>,
-    /// The name of the bundle's directory [default: the Kubernetes version]
+    /// The name of the bundle's directory [default: the Kubernetes version, or nodes-VERSION]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
     /// The directory that contains the bundles
     #[arg(long, value_name = "DIR", default_value = BUNDLES)]
     pub store: PathBuf,
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use khactl_bundle::node::{DEFAULT_CNI_PLUGINS, DEFAULT_CONTAINERD, DEFAULT_RUNC};
+
+    use crate::cli::Cli;
+
+    fn refusal(options: &str) -> Option<String> {
+        let line = format!("khactl bundle create --kubernetes v1.34.3 {options}");
+        let error = Cli::try_parse_from(line.split_whitespace()).err()?;
+        Some(error.to_string())
+    }
+
+    #[test]
+    fn a_bundle_is_for_the_control_plane_or_for_nodes() {
+        for options in [
+            "--etcd 3.5.30",
+            "--nodes",
+            "--nodes --runc 1.3.0 --image a=b --image c=d",
+        ] {
+            assert_eq!(refusal(options), None);
+        }
+        for options in [
+            "",
+            "--runc 1.3.0",
+            "--etcd 3.5.30 --nodes",
+            "--etcd 3.5.30 --image a=b",
+            "--nodes --image a",
+        ] {
+            assert!(refusal(options).is_some(), "{options}");
+        }
+    }
+
+    #[test]
+    fn the_help_names_the_default_node_versions() {
+        let help = refusal("--help").unwrap();
+        for version in [DEFAULT_CONTAINERD, DEFAULT_RUNC, DEFAULT_CNI_PLUGINS] {
+            assert!(help.contains(version), "{help}");
+        }
+    }
 }

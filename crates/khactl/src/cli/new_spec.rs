@@ -43,6 +43,12 @@ pub struct NewSpecArgs {
     /// The directory that contains the bundles
     #[arg(long, value_name = "DIR", default_value = BUNDLES)]
     pub store: PathBuf,
+    /// Also run nodes and a pod network; the control-plane hosts run Pods too
+    #[arg(long)]
+    pub nodes: bool,
+    /// With --nodes, use this node bundle directory
+    #[arg(long, value_name = "DIR", requires = "nodes")]
+    pub node_bundle: Option<PathBuf>,
 }
 
 /// A value of `--vip`.
@@ -116,6 +122,7 @@ mod tests {
         let parses = |line: &str| Cli::try_parse_from(line.split(' ')).is_ok();
         for line in [
             "khactl init -f -",
+            "khactl init --vip 10.0.0.9 --nodes --node-bundle n",
             "khactl init -f a --from-kubeadm b --etcd-snapshot c",
             "khactl init --vip 10.0.0.9 --bundle b",
             "khactl init --vip 10.0.0.9/24 --vip fd00::9 --kubernetes 1.33.4 --etcd v3.6.6 --from b",
@@ -125,6 +132,9 @@ mod tests {
         }
         for line in [
             "khactl init --name prod",
+            "khactl init -f a --nodes",
+            "khactl init -f a --node-bundle n",
+            "khactl init --vip 10.0.0.9 --node-bundle n",
             "khactl init -f a --vip 10.0.0.9",
             "khactl init -f a --name prod",
             "khactl init -f a --from b",

@@ -2,9 +2,10 @@
 
 mod bar;
 
+use khactl_bundle::node::NodeOptions;
 use khactl_bundle::{
-    Access, BackoffPolicy, BundleError, BundleOptions, Imported, Source, Store, create, host_arch,
-    install,
+    Access, BackoffPolicy, BundleError, BundleOptions, Contents, Imported, Source, Store, create,
+    host_arch, install,
 };
 use khactl_errors::chain;
 
@@ -31,7 +32,15 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
     let source = Source::of(args.from.as_deref());
     let options = BundleOptions {
         kubernetes: args.kubernetes.clone(),
-        etcd: args.etcd.clone(),
+        contents: match args.etcd.clone() {
+            Some(etcd) => Contents::ControlPlane { etcd },
+            None => Contents::Nodes(NodeOptions {
+                containerd: args.containerd.clone(),
+                runc: args.runc.clone(),
+                cni_plugins: args.cni_plugins.clone(),
+                images: args.images.clone(),
+            }),
+        },
         arch: args.arch.clone(),
         access: Access::to(&source).map_err(failed("create a bundle"))?,
         source,
@@ -57,7 +66,20 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
 
 /// Downloads a bundle for this host straight into its directory.
 pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> Result<(), Failure> {
-    const CONTEXT: &str = "download Kubernetes and etcd";
+    let etcd = bundle.etcd.clone();
+    let (action, flag, contents) = if etcd.is_empty() {
+        (
+            "download the kubelet and the container runtime",
+            "--node-bundle",
+            Contents::Nodes(NodeOptions::default()),
+        )
+    } else {
+        (
+            "download Kubernetes and etcd",
+            "--bundle",
+            Contents::ControlPlane { etcd },
+        )
+    };
     // Not clap's `env`: with that, a mirror in the environment would conflict with --file and --bundle.
     let mirror = std::env::var("KHACTL_MIRROR").ok();
     let mirror = mirror.as_deref().filter(|mirror| !mirror.is_empty());
@@ -65,9 +87,9 @@ pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> R
     let (source, upstream) = (Source::of(from), from.is_none());
     let options = BundleOptions {
         kubernetes: bundle.kubernetes.clone(),
-        etcd: bundle.etcd.clone(),
+        contents,
         arch: host_arch().to_owned(),
-        access: Access::to(&source).map_err(failed(CONTEXT))?,
+        access: Access::to(&source).map_err(failed(action))?,
         source,
         out: bundle.path.clone(),
         backoff: BackoffPolicy::default(),
@@ -75,13 +97,13 @@ pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> R
     let mut bar = Bar::new(output);
     install(&options, &mut |progress| bar.show(progress)).map_err(|error| {
         let advice = if upstream && matches!(error, BundleError::Download { .. }) {
-            "rerun the command to resume; without Internet access, set KHACTL_MIRROR or pass --bundle DIR"
+            format!("rerun the command to resume; without Internet access, set KHACTL_MIRROR or pass {flag} DIR")
         } else {
-            "fix the error above and rerun the command to resume"
+            "fix the error above and rerun the command to resume".to_owned()
         };
         Failure {
-            advice: advice.into(),
-            ..failed(CONTEXT)(error)
+            advice,
+            ..failed(action)(error)
         }
     })
 }
@@ -96,6 +118,14 @@ fn import(args: &BundleImportArgs, output: Output) -> Result<(), Failure> {
         } else {
             "imported"
         };
+        if imported.is_for_nodes() {
+            return format!(
+                "Node bundle of Kubernetes {}: {how}, digest {}\nIn the spec, under nodes: bundle: {}",
+                imported.kubernetes,
+                imported.digest,
+                imported.path.display()
+            );
+        }
         format!(
             "Kubernetes {} and etcd {}: {how}, digest {}\nIn the spec: bundle: {}",
             imported.kubernetes,
@@ -111,7 +141,11 @@ fn shown(found: &[Imported]) -> String {
         vec![
             bundle.path.display().to_string(),
             bundle.kubernetes.clone(),
-            bundle.etcd.clone(),
+            if bundle.is_for_nodes() {
+                "(nodes)".to_owned()
+            } else {
+                bundle.etcd.clone()
+            },
             bundle.arch.clone(),
             bundle.digest.clone(),
         ]

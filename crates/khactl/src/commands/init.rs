@@ -20,6 +20,10 @@ const CHECKING: &str = "check this host";
 /// The preflight checks that `init` also enforces, and that do not depend on the bundle.
 const EARLY_CHECKS: [&str; 4] = ["spec", "vip", "address", "ports"];
 
+const ADD_NODES: &str = "
+To add a node, run this here, and then run the command that it prints on the node:
+  khactl token create --role node --print-join-command";
+
 const NEXT_STEPS: &str = "
 To add two hosts, run this here, and then run the command that it prints on each of them:
   khactl token create --uses 2 --print-join-command
@@ -58,6 +62,9 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
     let last = args.no_wait.then_some(INIT_ON_RECORD);
     operation::follow_until(last, "init", agent, answer, args.timeout, output).await?;
     if args.file.is_none() && output.format == Format::Table {
+        if args.spec.nodes {
+            line(ADD_NODES)?;
+        }
         line(NEXT_STEPS)?;
     }
     Ok(())
@@ -70,7 +77,7 @@ pub(super) fn not_remote() -> Failure {
     )
 }
 
-/// Downloads the spec's bundle, unless this host has it or cannot create the cluster.
+/// Downloads the spec's bundles, unless this host has them or cannot create the cluster.
 async fn provide_bundle(
     agent: &Agent,
     args: &InitArgs,
@@ -78,7 +85,9 @@ async fn provide_bundle(
     output: Output,
 ) -> Result<(), Failure> {
     let mut client = agent.connect().await?;
-    if spec.bundle.present {
+    let bundles = std::iter::once(&spec.bundle).chain(&spec.node_bundle);
+    let missing: Vec<_> = bundles.filter(|wanted| !wanted.present).collect();
+    if missing.is_empty() {
         if args.spec.bundle.is_none() {
             // Best effort: an earlier run may have stopped between installing the bundle and cleaning up.
             let _ = Store::new(&args.spec.store).discard_download();
@@ -99,7 +108,9 @@ async fn provide_bundle(
         .await
         .map_err(|status| failure(agent, CHECKING, &status))?;
     refuse_blocking(&checked.get_ref().findings)?;
-    bundle::download(&spec.bundle, args.from.as_deref(), output)
+    missing
+        .into_iter()
+        .try_for_each(|wanted| bundle::download(wanted, args.from.as_deref(), output))
 }
 
 /// Fails as `init` would after the download.

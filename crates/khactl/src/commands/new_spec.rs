@@ -1,5 +1,7 @@
 //! The recommended spec that `khactl config init` prints and `khactl init --vip` sends.
 
+mod nodes;
+
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -15,16 +17,18 @@ use crate::failure::Failure;
 pub(super) const FILE: &str = "generated spec";
 const CONTEXT: &str = "generate the spec";
 
-/// A generated spec and the bundle that it names.
+/// A generated spec and the bundles that it names.
 pub(super) struct NewSpec {
     pub(super) yaml: String,
     pub(super) bundle: Bundle,
+    pub(super) node_bundle: Option<Bundle>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Bundle {
     pub(super) path: PathBuf,
     pub(super) kubernetes: String,
+    /// Empty for a node bundle.
     pub(super) etcd: String,
     /// The bundle is already on this host.
     pub(super) present: bool,
@@ -39,7 +43,7 @@ pub(super) fn generate(vips: &[Vip], args: &NewSpecArgs) -> Result<NewSpec, Fail
         ));
     }
     let bundle = if let Some(directory) = &args.bundle {
-        named(directory)?
+        named(directory, false)?
     } else {
         stored_or_new(
             &args.store,
@@ -47,10 +51,19 @@ pub(super) fn generate(vips: &[Vip], args: &NewSpecArgs) -> Result<NewSpec, Fail
             args.etcd.as_deref(),
         )?
     };
-    let path = bundle
-        .path
-        .to_str()
-        .ok_or_else(|| input::unreadable(&bundle.path, "its name is not UTF-8"))?;
+    let node_bundle = match &args.node_bundle {
+        Some(directory) => Some(named(directory, true)?),
+        None if args.nodes => {
+            let (store, stored) = listed(&args.store)?;
+            Some(nodes::choose(&store, &stored, &bundle.kubernetes))
+        }
+        None => None,
+    };
+    let nodes = match &node_bundle {
+        Some(chosen) => nodes::render(&chosen.kubernetes, path_of(chosen)?),
+        None => String::new(),
+    };
+    let path = path_of(&bundle)?;
     let with = |address: fn(&Vip) -> String| {
         let addresses: Vec<_> = vips.iter().map(address).collect();
         render(
@@ -59,6 +72,7 @@ pub(super) fn generate(vips: &[Vip], args: &NewSpecArgs) -> Result<NewSpec, Fail
             &bundle.kubernetes,
             &bundle.etcd,
             path,
+            &nodes,
         )
     };
     // Only the agent knows the network of an address without a prefix, so a placeholder is validated instead.
@@ -68,7 +82,17 @@ pub(super) fn generate(vips: &[Vip], args: &NewSpecArgs) -> Result<NewSpec, Fail
         Vip::Bare(_) => "2001:db8::10/64".to_owned(),
     }))?;
     let yaml = with(ToString::to_string);
-    Ok(NewSpec { yaml, bundle })
+    Ok(NewSpec {
+        yaml,
+        bundle,
+        node_bundle,
+    })
+}
+
+fn path_of(bundle: &Bundle) -> Result<&str, Failure> {
+    let path = &bundle.path;
+    path.to_str()
+        .ok_or_else(|| input::unreadable(path, "its name is not UTF-8"))
 }
 
 /// The bundle with these versions in `store`, or the one to download there.
@@ -77,20 +101,31 @@ pub(super) fn stored_or_new(
     kubernetes: &str,
     etcd: Option<&str>,
 ) -> Result<Bundle, Failure> {
+    let (store, stored) = listed(store)?;
+    Ok(choose(&store, &stored, kubernetes, etcd))
+}
+
+/// The store's absolute path, and its bundles.
+fn listed(store: &Path) -> Result<(PathBuf, Vec<Imported>), Failure> {
     let store =
         std::path::absolute(store).map_err(|error| input::unreadable(store, chain(&error)))?;
     // `config init` needs no access to the store, and a download reports an unusable one.
     let stored = Store::new(&store).list().unwrap_or_default();
-    Ok(choose(&store, &stored, kubernetes, etcd))
+    Ok((store, stored))
 }
 
-/// The bundle of `--bundle`. The agent verifies its binaries.
-fn named(directory: &Path) -> Result<Bundle, Failure> {
-    let advised = |failure: Failure| {
-        Failure {
-        advice: "pass a bundle directory to --bundle; `khactl bundle import` unpacks an archive into one".into(),
+/// The bundle of `--bundle` or `--node-bundle`. The agent verifies its binaries.
+fn named(directory: &Path, for_nodes: bool) -> Result<Bundle, Failure> {
+    let (flag, wrong_kind, verb) = if for_nodes {
+        ("--node-bundle", codes::NODE_BUNDLE_UNUSABLE, "is not")
+    } else {
+        ("--bundle", codes::NODE_BUNDLE_FOR_CONTROL_PLANE, "is")
+    };
+    let advised = |failure: Failure| Failure {
+        advice: format!(
+            "pass a bundle directory to {flag}; `khactl bundle import` unpacks an archive into one"
+        ),
         ..failure
-    }
     };
     let text = input::text(&directory.join(MANIFEST)).map_err(advised)?;
     let manifest = Manifest::parse(text.as_bytes()).map_err(|reason| {
@@ -98,6 +133,14 @@ fn named(directory: &Path) -> Result<Bundle, Failure> {
         let context = format!("read the bundle {}", directory.display());
         advised(Failure::new(error.code(), context, chain(&error), ""))
     })?;
+    if manifest.is_for_nodes() != for_nodes {
+        return Err(Failure::new(
+            wrong_kind,
+            CONTEXT,
+            format!("{flag} {} {verb} a node bundle", directory.display()),
+            "pass the control plane's bundle to --bundle, and one from `khactl bundle create --nodes` to --node-bundle",
+        ));
+    }
     Ok(Bundle {
         path: input::absolute(directory)?.into(),
         kubernetes: manifest.kubernetes,
@@ -111,6 +154,7 @@ fn choose(store: &Path, stored: &[Imported], kubernetes: &str, etcd: Option<&str
     let usual = store.join(kubernetes);
     let matching = stored
         .iter()
+        .filter(|bundle| !bundle.is_for_nodes())
         .filter(|bundle| bundle.kubernetes == kubernetes && bundle.arch == host_arch())
         .filter(|bundle| etcd.is_none_or(|etcd| bundle.etcd.trim_start_matches('v') == etcd))
         .min_by_key(|bundle| bundle.path != usual);
@@ -157,7 +201,14 @@ fn validate(yaml: &str) -> Result<(), Failure> {
     ))
 }
 
-fn render(name: &str, addresses: &[String], kubernetes: &str, etcd: &str, bundle: &str) -> String {
+fn render(
+    name: &str,
+    addresses: &[String],
+    kubernetes: &str,
+    etcd: &str,
+    bundle: &str,
+    nodes: &str,
+) -> String {
     // A manifest's versions are the user's text, and a line break would end the comment.
     let versions = format!(
         "--kubernetes {} --etcd {}",
@@ -186,7 +237,7 @@ spec:
     #   khactl bundle import bundle.tar.gz
     # Joining hosts fetch them to the same path.
     bundle: {bundle}
-  # Cluster DNS and Service routing. Remove kubeProxy if your network plug-in replaces it.
+{nodes}  # Cluster DNS and Service routing. Remove kubeProxy if your network plug-in replaces it.
   addons:
     coredns: {{}}
     kubeProxy: {{}}
@@ -230,6 +281,7 @@ mod tests {
             "v1.34.3",
             "3.5.30",
             bundle,
+            "",
         )
     }
 

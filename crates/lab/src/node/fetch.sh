@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Fetches the binaries of a lab node and builds its images. Installs nothing.
+# Fetches the binaries of a lab node and builds its images and its node bundle. Installs nothing.
 # Arguments: the Kubernetes version, the directory to create.
 #
 # Kubernetes and CoreDNS come from conda-forge if micromamba is installed, and otherwise from upstream or KHACTL_MIRROR.
@@ -97,6 +97,29 @@ build_images() {
   pack kube-proxy '["/usr/local/bin/kube-proxy"]'
 }
 
+# upstream_version PACKAGE: MAJOR.MINOR.PATCH of a downloaded package.
+upstream_version() { dpkg-deb -f "$work/$1"_*.deb Version | sed -E 's/^([0-9]+:)?([0-9.]+).*/\2/'; }
+
+# bundled FILE NAME VERSION: links the file into the node bundle, and prints its entry of the manifest.
+bundled() {
+  ln "$1" "$out/nodes-$version/$2"
+  printf '"%s":{"file":"%s","version":"%s","sha256":"%s","size":%s}\n' "$2" "$2" "$3" "$(sha256sum <"$1" | cut -d' ' -f1)" "$(stat -c %s "$1")"
+}
+
+build_bundle() {
+  local name
+  mkdir "$out/nodes-$version"
+  {
+    bundled "$out/bin/kubelet" kubelet "$version"
+    bundled "$out/bin/runc" runc "$(upstream_version runc)"
+    for name in containerd containerd-shim-runc-v2 ctr; do bundled "$out/bin/$name" "$name" "$(upstream_version containerd)"; done
+    for name in bridge host-local loopback portmap; do bundled "$out/cni/$name" "$name" "$(upstream_version containernetworking-plugins)"; done
+    for name in busybox coredns kube-proxy pause; do bundled "$out/images/$name.tar" "image-$name.tar" "localhost/$name:lab"; done
+  } >"$work/entries"
+  printf '{"kubernetes":"%s","etcd":"","arch":"%s","programs":{%s}}\n' "$version" "$arch" "$(paste -sd, "$work/entries")" \
+    >"$out/nodes-$version/manifest.json"
+}
+
 mkdir -p "$(dirname "$directory")"
 exec 9>"$directory.lock"
 flock 9
@@ -110,6 +133,7 @@ if [ -z "${KHACTL_MIRROR:-}" ] && command -v micromamba >/dev/null; then from_co
 from_distribution
 install -t "$out/bin" "$work"/kubernetes/bin/{kubelet,kubeadm}
 for name in containerd containerd-shim-runc-v2 ctr runc; do install -t "$out/bin" "$(unpacked "$name")"; done
-for name in ptp host-local loopback; do install -t "$out/cni" "$(unpacked "$name")"; done
+for name in ptp bridge host-local loopback portmap; do install -t "$out/cni" "$(unpacked "$name")"; done
 build_images
+build_bundle
 mv "$out" "$directory"
