@@ -1,1 +1,88 @@
 //! The built-in pod network of one host: the VXLAN device, routes, masquerading and the CNI configuration.
+//!
+//! The kernel carries all traffic, so the network keeps working while khanode or the control plane is down.
+
+mod cleanup;
+mod connections;
+mod devices;
+mod firewall;
+mod host_services;
+mod iptables;
+mod layout;
+mod netlink;
+mod preflight;
+mod reconcile;
+mod sysctls;
+mod tools;
+mod undo;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use khactl_model::nodes::{NetworkConfig, Peer};
+use khactl_model::spec::AddressPrefix;
+use khactl_model::status::Problem;
+use tokio::sync::{Mutex, watch};
+
+pub use cleanup::remove;
+pub use preflight::preflight;
+pub use sysctls::enable_forwarding;
+
+/// Held while the host is changed, so that a repair in progress cannot restore what [`remove`] deletes.
+static CHANGING: Mutex<()> = Mutex::const_new(());
+
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// Holds the CNI configuration, and the record of the settings to undo.
+    pub data_dir: PathBuf,
+    /// The host is a container, so nothing outside its network namespace may be changed.
+    pub nested: bool,
+}
+
+impl Options {
+    fn cni_file(&self) -> PathBuf {
+        self.data_dir.join("cni/10-khactl.conflist")
+    }
+}
+
+/// The desired network of this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Network {
+    /// The recorded address, which is never a VIP.
+    pub address: IpAddr,
+    pub pod_cidrs: Vec<AddressPrefix>,
+    pub service_cidrs: Vec<AddressPrefix>,
+    pub config: NetworkConfig,
+    /// It may include this host.
+    pub peers: Vec<Peer>,
+    pub runs_pods: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Health {
+    pub ready: bool,
+    pub problems: Vec<Problem>,
+}
+
+/// Sets up and repairs the network, and resets Pods' connections to a lost API server, until the sender of `wanted` is dropped.
+/// Neither that nor `None` changes anything on the host.
+pub async fn run(
+    options: Options,
+    wanted: watch::Receiver<Option<Network>>,
+    health: watch::Sender<Health>,
+) {
+    let resets = Box::pin(connections::run(wanted.clone()));
+    let repairs = Box::pin(reconcile::run(&options, wanted, &health));
+    futures::future::join(resets, repairs).await;
+}
+
+/// The caller or the leader fills in the host.
+fn problem(code: &str, subject: &str, text: String, advice: &str) -> Problem {
+    Problem {
+        code: code.to_owned(),
+        host: String::new(),
+        subject: subject.to_owned(),
+        text,
+        advice: advice.to_owned(),
+    }
+}

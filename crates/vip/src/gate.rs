@@ -12,10 +12,10 @@
 
 mod assembler;
 mod bpf;
-mod channel;
+pub mod channel;
 mod filter;
 mod frame;
-mod message;
+pub mod message;
 mod nft;
 pub mod program;
 mod ruleset;

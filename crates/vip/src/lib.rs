@@ -16,4 +16,5 @@ pub mod problem;
 mod reason;
 pub mod release;
 pub mod run;
+pub mod segment;
 pub mod service;

@@ -47,6 +47,11 @@ impl ExtraArgs {
         self.values.insert(name.to_owned(), values);
     }
 
+    pub(super) fn unset(&mut self, name: &str) {
+        self.joined.remove(name);
+        self.values.remove(name);
+    }
+
     /// The values of a flag in their order; empty if it is not set.
     pub fn all(&self, name: &str) -> &[String] {
         self.values.get(name).map_or(&[], Vec::as_slice)

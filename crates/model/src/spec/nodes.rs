@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::pod_settings::{label_key, label_value};
-use super::scalars;
+use super::{ClusterSpec, ExtraArgs, scalars};
 
 /// `spec.nodes`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -61,6 +61,28 @@ pub enum PodNetwork {
     Builtin,
     /// You install a network plug-in.
     None,
+}
+
+impl ClusterSpec {
+    /// The flag with which an API server calls a Service's Pods instead of its cluster IP.
+    pub const AGGREGATOR_ROUTING: &str = "enable-aggregator-routing";
+
+    /// `apiServer.extraArgs`, with what `spec.nodes` implies: a host of the built-in network without a kubelet has no kube-proxy, so
+    /// it needs aggregator routing.
+    pub fn api_server_args(&self) -> ExtraArgs {
+        let mut arguments = self.control_plane.api_server.extra_args.clone();
+        if self.nodes.as_ref().is_some_and(|nodes| {
+            nodes.control_plane == ControlPlaneNodes::None && nodes.network == PodNetwork::Builtin
+        }) {
+            if arguments.is_false(Self::AGGREGATOR_ROUTING) {
+                // A host that waits for its turn in a rollout must keep the command line that it had without `spec.nodes`.
+                arguments.unset(Self::AGGREGATOR_ROUTING);
+            } else if !arguments.contains_key(Self::AGGREGATOR_ROUTING) {
+                arguments.set(Self::AGGREGATOR_ROUTING, vec!["true".to_owned()]);
+            }
+        }
+        arguments
+    }
 }
 
 pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use super::cluster::{API_PORT, ClusterSpec, Mode};
 use super::fields::Reader;
 use super::problem::Code;
-use super::{AddressPrefix, HealthScheme, Interface};
+use super::{AddressPrefix, HealthScheme, Interface, PodNetwork};
+use crate::nodes::overlay_range;
 
 /// Ports reserved for the agent, etcd and the other components.
 const RESERVED_PORTS: [(u16, &str); 8] = [
@@ -330,6 +331,7 @@ fn family(
     }
     let ranges = [(PODS, "pod", Some(pods)), (SERVICES, "service", services)];
     vips_against(spec, ranges, r);
+    overlay_against(spec, ranges, r);
     if let Some(services) = services {
         service_size(services, r);
     }
@@ -375,6 +377,34 @@ fn vips_against(
                         .to_owned(),
                 );
             }
+        }
+    }
+}
+
+fn overlay_against(
+    spec: &ClusterSpec,
+    ranges: [(&str, &str, Option<AddressPrefix>); 2],
+    r: &mut Reader,
+) {
+    let builtin = spec
+        .nodes
+        .as_ref()
+        .is_some_and(|nodes| nodes.network == PodNetwork::Builtin);
+    for (path, _, range) in ranges {
+        if let Some(range) = range.filter(|range| builtin && range.overlaps(overlay_range(*range)))
+        {
+            let message = format!(
+                "{range} overlaps {}, which the built-in pod network reserves",
+                overlay_range(range)
+            );
+            let advice = "Use another range, or set spec.nodes.network to none.".to_owned();
+            problem(
+                r,
+                [path, "spec.nodes.network"],
+                Code::NetworkConflict,
+                message,
+                advice,
+            );
         }
     }
 }

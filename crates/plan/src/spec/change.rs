@@ -75,4 +75,6 @@ pub fn refuse_weights_of_unknown_hosts(changes: &mut [SpecChange], is_host: impl
 }
 
 #[cfg(test)]
+mod nodes_tests;
+#[cfg(test)]
 mod tests;

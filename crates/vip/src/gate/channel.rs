@@ -17,20 +17,20 @@ const ERROR: u16 = 2;
 const DONE: u16 = 3;
 
 #[derive(Debug)]
-pub(crate) struct Channel {
+pub struct Channel {
     socket: OwnedFd,
     buffer: Vec<u8>,
 }
 
 impl Channel {
     /// Interfaces and what is attached to them.
-    pub(crate) fn route() -> io::Result<Self> {
+    pub fn route() -> io::Result<Self> {
         // NETLINK_ROUTE is zero, which rustix writes as none.
         Self::open(None)
     }
 
-    /// nftables.
-    pub(crate) fn netfilter() -> io::Result<Self> {
+    /// nftables and conntrack.
+    pub fn netfilter() -> io::Result<Self> {
         Self::open(Some(rustix::net::netlink::NETFILTER))
     }
 
@@ -49,7 +49,7 @@ impl Channel {
     }
 
     /// Sends one or more messages and drains the replies, without allocating. Returns the first error among them.
-    pub(crate) fn execute(&mut self, request: &Message) -> io::Result<()> {
+    pub fn execute(&mut self, request: &Message) -> io::Result<()> {
         self.send(request)?;
         let mut answered = false;
         let mut result = Ok(());
@@ -73,7 +73,7 @@ impl Channel {
     }
 
     /// Sends a dump request and passes each reply of `kind` to `take`.
-    pub(crate) fn dump(
+    pub fn dump(
         &mut self,
         request: &Message,
         kind: u16,

@@ -1,21 +1,22 @@
-//! Encodes and parses netlink messages for tc and nftables, which no permitted crate supports. A built message can be sent repeatedly.
+//! Encodes and parses netlink messages for the gate and the pod network, including those of tc and netfilter,
+//! which no permitted crate supports. A built message can be sent repeatedly.
 
 /// `nlmsghdr`: length, type, flags, sequence number, port.
 const HEADER: usize = 16;
 
-pub(crate) const REQUEST: u16 = 0x001;
-pub(crate) const ACK: u16 = 0x004;
-pub(crate) const DUMP: u16 = 0x300;
-pub(crate) const CREATE: u16 = 0x400;
-pub(crate) const EXCL: u16 = 0x200;
+pub const REQUEST: u16 = 0x001;
+pub const ACK: u16 = 0x004;
+pub const DUMP: u16 = 0x300;
+pub const CREATE: u16 = 0x400;
+pub const EXCL: u16 = 0x200;
 /// An attribute that holds attributes (`NLA_F_NESTED`).
-const NESTED: u16 = 0x8000;
+pub const NESTED: u16 = 0x8000;
 /// The bits of an attribute's type that are its type.
 const TYPE_BITS: u16 = 0x3fff;
 
 /// A message, or several in one datagram.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Message {
+pub struct Message {
     bytes: Vec<u8>,
     /// Where the message that is being written begins.
     start: usize,
@@ -23,11 +24,11 @@ pub(crate) struct Message {
 
 /// The offset of a nested attribute whose length is not yet known.
 #[must_use]
-pub(crate) struct Nest(usize);
+pub struct Nest(usize);
 
 impl Message {
     /// Begins a message with the fixed part that its kind asks for.
-    pub(crate) fn begin(&mut self, kind: u16, flags: u16, fixed: &[u8]) {
+    pub fn begin(&mut self, kind: u16, flags: u16, fixed: &[u8]) {
         self.start = self.bytes.len();
         self.bytes.extend([0; 4]);
         self.bytes.extend(kind.to_ne_bytes());
@@ -39,7 +40,7 @@ impl Message {
         self.note_length();
     }
 
-    pub(crate) fn attribute(&mut self, kind: u16, value: &[u8]) -> usize {
+    pub fn attribute(&mut self, kind: u16, value: &[u8]) -> usize {
         let length = u16::try_from(4 + value.len()).expect("attributes of ours are short");
         self.bytes.extend(length.to_ne_bytes());
         self.bytes.extend(kind.to_ne_bytes());
@@ -51,29 +52,29 @@ impl Message {
     }
 
     /// A string with the zero byte at its end.
-    pub(crate) fn text(&mut self, kind: u16, text: &str) {
+    pub fn text(&mut self, kind: u16, text: &str) {
         let mut value = text.as_bytes().to_vec();
         value.push(0);
         self.attribute(kind, &value);
     }
 
-    pub(crate) fn nest(&mut self, kind: u16) -> Nest {
+    pub fn nest(&mut self, kind: u16) -> Nest {
         let nest = Nest(self.bytes.len());
         self.attribute(kind | NESTED, &[]);
         nest
     }
 
-    pub(crate) fn end(&mut self, Nest(at): Nest) {
+    pub fn end(&mut self, Nest(at): Nest) {
         let length = u16::try_from(self.bytes.len() - at).expect("attributes of ours are short");
         self.bytes[at..at + 2].copy_from_slice(&length.to_ne_bytes());
     }
 
     /// Overwrites the value at an offset returned by [`Message::attribute`].
-    pub(crate) fn overwrite(&mut self, at: usize, value: &[u8]) {
+    pub fn overwrite(&mut self, at: usize, value: &[u8]) {
         self.bytes[at..at + value.len()].copy_from_slice(value);
     }
 
-    pub(crate) fn bytes(&self) -> &[u8] {
+    pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
@@ -89,13 +90,13 @@ impl Message {
 
 /// One message that was received: its kind and what follows the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Received<'a> {
-    pub(crate) kind: u16,
-    pub(crate) payload: &'a [u8],
+pub struct Received<'a> {
+    pub kind: u16,
+    pub payload: &'a [u8],
 }
 
 /// The messages of a datagram, up to the first truncated one.
-pub(crate) fn received(mut bytes: &[u8]) -> impl Iterator<Item = Received<'_>> {
+pub fn received(mut bytes: &[u8]) -> impl Iterator<Item = Received<'_>> {
     std::iter::from_fn(move || {
         let length = u32::from_ne_bytes(*bytes.first_chunk()?) as usize;
         let one = bytes.get(..length).filter(|one| one.len() >= HEADER)?;
@@ -109,7 +110,7 @@ pub(crate) fn received(mut bytes: &[u8]) -> impl Iterator<Item = Received<'_>> {
 }
 
 /// The value of the first attribute of this kind.
-pub(crate) fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
+pub fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let head: [u8; 4] = *attributes.first_chunk()?;
         let length = usize::from(u16::from_ne_bytes([head[0], head[1]]));
@@ -122,14 +123,14 @@ pub(crate) fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
 }
 
 /// A string attribute without the zero byte at its end.
-pub(crate) fn find_text(attributes: &[u8], kind: u16) -> Option<&str> {
+pub fn find_text(attributes: &[u8], kind: u16) -> Option<&str> {
     let value = find(attributes, kind)?;
     let text = value.strip_suffix(&[0]).unwrap_or(value);
     std::str::from_utf8(text).ok()
 }
 
 /// A number attribute.
-pub(crate) fn find_u32(attributes: &[u8], kind: u16) -> Option<u32> {
+pub fn find_u32(attributes: &[u8], kind: u16) -> Option<u32> {
     let value = find(attributes, kind)?;
     value.try_into().ok().map(u32::from_ne_bytes)
 }

@@ -118,7 +118,7 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
             flags.unset(ours);
         }
     }
-    let mut extra_args = api.extra_args.clone();
+    let mut extra_args = spec.api_server_args();
     if let Some(path) = crate::host::pki::read_keys::path(spec, cx.state, cx.paths) {
         extra_args.set(crate::spec::encryption::FLAG, vec![path]);
     }

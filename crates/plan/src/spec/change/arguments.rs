@@ -26,10 +26,17 @@ const STORAGE_FLAGS: [&str; 9] = [
 pub fn restarted_components(one: &ValidSpec, other: &ValidSpec) -> BTreeSet<ComponentName> {
     let files = |name| fingerprint(one, name) != fingerprint(other, name);
     let security = |name| one.security.restarts(other.security, name);
+    let arguments = |name: ComponentName| {
+        if name == ComponentName::KubeApiserver {
+            one.api_server_args() != other.api_server_args()
+        } else {
+            one.control_plane.extra_args(name) != other.control_plane.extra_args(name)
+        }
+    };
     let (one, other) = (&one.control_plane, &other.control_plane);
     let mut names = BTreeSet::from(ComponentName::ALL);
     names.retain(|name| {
-        one.extra_args(*name) != other.extra_args(*name)
+        arguments(*name)
             || one.extra_env(*name) != other.extra_env(*name)
             || files(*name)
             || security(*name)
@@ -64,7 +71,7 @@ pub fn storage_flag_changed<'a>(one: &'a ValidSpec, other: &'a ValidSpec) -> Opt
         .map(String::as_str)
 }
 
-/// `spec` with the component arguments, environment and files of `other`; `None` in external mode, or if the result is invalid.
+/// `spec` with the component arguments, environment and files of `other`; `None` in external mode, or if no valid spec has them.
 pub fn with_arguments_of(spec: &ValidSpec, other: &ValidSpec) -> Option<ValidSpec> {
     let mut tree = serde_json::to_value(spec).ok()?;
     let from = serde_json::to_value(other).ok()?;
@@ -99,9 +106,20 @@ pub fn with_arguments_of(spec: &ValidSpec, other: &ValidSpec) -> Option<ValidSpe
         service_account_key: spec.security.service_account_key,
         ..other.security
     };
-    Some(
-        ClusterSpec::parse_stored(&tree.to_string())
-            .ok()?
-            .with_security(security),
-    )
+    // `spec.nodes` cannot be rolled back, so where it implies another flag than in `other`, an explicit one overrides that.
+    let wanted = other.api_server_args();
+    let mut turned_off = wanted.clone();
+    turned_off.set(ClusterSpec::AGGREGATOR_ROUTING, vec!["false".to_owned()]);
+    for arguments in [
+        &other.control_plane.api_server.extra_args,
+        &wanted,
+        &turned_off,
+    ] {
+        tree["spec"]["controlPlane"]["apiServer"]["extraArgs"] = serde_json::json!(arguments);
+        let merged = ClusterSpec::parse_stored(&tree.to_string()).ok()?;
+        if merged.api_server_args() == wanted {
+            return Some(merged.with_security(security));
+        }
+    }
+    None
 }

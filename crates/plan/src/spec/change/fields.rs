@@ -17,6 +17,9 @@ pub(super) fn fields(spec: &ValidSpec) -> BTreeMap<String, String> {
     if spec.control_plane.mode == Mode::Managed {
         tree["spec"]["controlPlane"]["etcd"]["profile"] =
             serde_json::json!(spec.control_plane.etcd.profile);
+        // A flag that `spec.nodes` implies is shown and rolled out like any other.
+        tree["spec"]["controlPlane"]["apiServer"]["extraArgs"] =
+            serde_json::json!(spec.api_server_args());
     }
     collect("", &tree, &mut found);
     found

@@ -1,0 +1,150 @@
+//! Resets Pods' connections to an API server whose host is lost (docs/client-failover.md).
+//!
+//! khanode deletes the connection's conntrack entry, and sends the Pod a bare ACK from the Service address. kube-proxy's rules
+//! translate the Pod's answer anew, and a live host's kernel resets it. If they choose the lost host again, the next round repeats this.
+
+mod conntrack;
+mod liveness;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use khactl_model::nodes::NetworkConfig;
+use khactl_sys::clock::boottime;
+use khactl_vip::segment::{bare_ack, checksum};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::layout::BRIDGE;
+use crate::netlink::{Mac, Netlink, Table, octets};
+use crate::{Network, tools};
+
+/// Linux answers one probe per connection in 500 ms, so this is a little more than half of that.
+const ROUND: Duration = Duration::from_millis(260);
+/// How long a client is probed after its entry was deleted. One that ignores a probe makes no new entry to be found by.
+const PROBE_FOR: Duration = Duration::from_secs(3);
+/// Reading the conntrack table is costly, and a host may be lost for days.
+const IDLE_ROUND: Duration = Duration::from_secs(5);
+
+pub(crate) async fn run(mut wanted: watch::Receiver<Option<Network>>) {
+    loop {
+        let config = config_of(wanted.borrow_and_update().as_ref());
+        // A changed peer list must not restart the detection.
+        let changed = async {
+            wanted
+                .wait_for(|network| config_of(network.as_ref()) != config)
+                .await
+                .is_ok()
+        };
+        tokio::select! {
+            open = changed => if !open { return; },
+            () = watch_servers(&config) => {}
+        }
+    }
+}
+
+fn config_of(network: Option<&Network>) -> NetworkConfig {
+    network
+        .filter(|network| network.runs_pods)
+        .map_or_else(NetworkConfig::default, |network| network.config.clone())
+}
+
+/// Never returns.
+async fn watch_servers(config: &NetworkConfig) {
+    if let Some(service) = config.api_service
+        && config.api_servers.len() > 1
+    {
+        let (sender, lost) = watch::channel(BTreeSet::new());
+        let mut monitors = Vec::new();
+        for server in &config.api_servers {
+            monitors.push(liveness::monitor(*server, &config.api_servers, &sender));
+        }
+        join(join_all(monitors), reset(config, service, lost)).await;
+    }
+    std::future::pending::<()>().await;
+}
+
+async fn reset(
+    config: &NetworkConfig,
+    service: SocketAddr,
+    mut lost_servers: watch::Receiver<BTreeSet<SocketAddr>>,
+) {
+    let mut clients: BTreeMap<SocketAddr, Duration> = BTreeMap::new();
+    let mut sequence = 0_u32;
+    loop {
+        let lost = lost_servers.borrow_and_update().clone();
+        clients.retain(|_, deleted| boottime().saturating_sub(*deleted) < PROBE_FOR);
+        if !lost.is_empty() {
+            let ranges = config.ranges.clone();
+            match tools::blocking(move || conntrack::delete(service, &lost, &ranges)).await {
+                Ok(found) => clients.extend(found.into_iter().map(|client| (client, boottime()))),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read Pods' connections to a lost API server")
+                }
+            }
+        }
+        let pause = if clients.is_empty() {
+            IDLE_ROUND
+        } else {
+            // A client ignores a probe that happens to fall into its receive window.
+            sequence = sequence.wrapping_add(1 << 30);
+            let targets: Vec<SocketAddr> = clients.keys().copied().collect();
+            if let Err(error) = tools::blocking(move || probe(service, &targets, sequence)).await {
+                tracing::warn!(%error, "cannot reset Pods' connections to a lost API server");
+            }
+            ROUND
+        };
+        let _unchanged = timeout(pause, lost_servers.changed()).await;
+    }
+}
+
+/// It sends whole frames, because a probe through the IP stack would get a conntrack entry that keeps the answer from being translated.
+fn probe(service: SocketAddr, clients: &[SocketAddr], sequence: u32) -> io::Result<()> {
+    let mut netlink = Netlink::open()?;
+    let Some(bridge) = netlink.link(BRIDGE)? else {
+        return Ok(());
+    };
+    let pods = netlink.neighbors(Table::Neighbors, bridge.index)?;
+    let socket = khactl_sys::packet::frame_socket(bridge.index)?;
+    let mut result = Ok(());
+    for client in clients {
+        let sent = if let Some(pod) = pods.iter().find(|pod| pod.address == client.ip()) {
+            let bytes = frame(
+                [pod.mac, bridge.mac.unwrap_or_default()],
+                service,
+                *client,
+                sequence,
+            );
+            rustix::io::write(&socket, &bytes)
+                .map(drop)
+                .map_err(io::Error::from)
+        } else {
+            netlink.resolve(bridge.index, client.ip())
+        };
+        result = result.and(sent);
+    }
+    result
+}
+
+/// `macs` is the destination, then the source.
+fn frame(macs: [Mac; 2], from: SocketAddr, to: SocketAddr, sequence: u32) -> Vec<u8> {
+    // The EtherType, and the IP header up to its addresses, for 20 bytes of TCP with a hop limit of 64.
+    let (ethertype, start): (u16, &[u8]) = if to.is_ipv4() {
+        (0x0800, &[0x45, 0, 0, 40, 0, 0, 0x40, 0, 64, 6, 0, 0][..])
+    } else {
+        (0x86dd, &[0x60, 0, 0, 0, 0, 20, 6, 64][..])
+    };
+    let mut header = [start.to_vec(), octets(from.ip()), octets(to.ip())].concat();
+    if to.is_ipv4() {
+        let sum = checksum(&header);
+        header[10..12].copy_from_slice(&sum);
+    }
+    let mut frame = macs.concat();
+    frame.extend(ethertype.to_be_bytes());
+    frame.extend(header);
+    frame.extend(bare_ack(from, to, sequence));
+    frame
+}

@@ -1,0 +1,129 @@
+//! Brings the VXLAN device, the bridge and their entries to the desired state. It changes only what differs, so that a restart of
+//! khanode loses no packet.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+
+use khactl_model::spec::AddressPrefix;
+
+use crate::Network;
+use crate::layout::{self, BRIDGE, VXLAN};
+use crate::netlink::{Change, Link, Mac, Netlink, Table};
+use crate::tools::context;
+
+/// Assumed if the host's address is on the loopback interface, whose MTU says nothing of the network.
+const ETHERNET_MTU: u32 = 1_500;
+
+/// Returns the name of the interface with the host's address, and the Pods' MTU.
+pub(crate) fn ensure(network: &Network, mac: Mac) -> io::Result<(String, u32)> {
+    let mut netlink = Netlink::open()?;
+    let (links, addresses) = (netlink.links()?, netlink.addresses()?);
+    let addresses_of = |link: &Link| -> BTreeSet<AddressPrefix> {
+        addresses
+            .iter()
+            .filter(|(index, _)| *index == link.index)
+            .map(|(_, address)| *address)
+            .collect()
+    };
+    let underlay = links
+        .iter()
+        .find(|link| {
+            addresses_of(link)
+                .iter()
+                .any(|own| own.address() == network.address)
+        })
+        .ok_or_else(|| {
+            io::Error::other(format!(
+                "no interface has the host's recorded address {}",
+                network.address
+            ))
+        })?;
+    let mtu = layout::mtu(
+        if underlay.loopback {
+            ETHERNET_MTU
+        } else {
+            underlay.mtu
+        },
+        network.address,
+    );
+
+    let mut ensure_device = |name: &str, mac: Mac, source: Option<IpAddr>| -> io::Result<u32> {
+        let link = match links.iter().find(|link| link.name == name) {
+            // The bridge is never replaced, because Pods are attached to it.
+            Some(link) if source.is_none() || (link.source == source && link.mac == Some(mac)) => {
+                link.clone()
+            }
+            outdated => {
+                if let Some(link) = outdated {
+                    netlink.delete_link(link.index)?;
+                }
+                netlink.create_link(name, mac, source)?
+            }
+        };
+        if !link.up || link.mtu != mtu {
+            netlink.bring_up(link.index, mtu)?;
+        }
+        // Both have the gateway's address, but only the bridge leads to the rest of the range.
+        let wanted: BTreeSet<AddressPrefix> = network
+            .config
+            .ranges
+            .iter()
+            .filter_map(|range| {
+                let extra = if source.is_some() {
+                    range.host_bits()
+                } else {
+                    0
+                };
+                AddressPrefix::new(layout::gateway(*range), range.prefix() + extra).ok()
+            })
+            .collect();
+        converge(&addresses_of(&link), &wanted, |change, address| {
+            netlink.change_address(change, link.index, address)
+        })?;
+        Ok(link.index)
+    };
+    let index = ensure_device(VXLAN, mac, Some(network.address)).map_err(context(VXLAN))?;
+    if network.runs_pods {
+        // Without an address of its own, a bridge takes that of a Pod, and changes it when the Pod ends.
+        let mut own = mac;
+        own[0] = 0x6e;
+        ensure_device(BRIDGE, own, None).map_err(context(BRIDGE))?;
+    }
+    ensure_entries(&mut netlink, network, index).map_err(context("routes to other nodes"))?;
+    Ok((underlay.name.clone(), mtu))
+}
+
+fn ensure_entries(netlink: &mut Netlink, network: &Network, index: u32) -> io::Result<()> {
+    let entries = layout::entries(network, index);
+    let mut result = Ok(());
+    for (table, wanted) in [
+        (Table::Tunnels, &entries.tunnels),
+        (Table::Neighbors, &entries.neighbors),
+    ] {
+        let present = netlink.neighbors(table, index)?;
+        result = result.and(converge(&present, wanted, |change, entry| {
+            netlink.change_neighbor(change, table, index, entry)
+        }));
+    }
+    let present = netlink.routes(|route| route.index == index && route.gateway.is_some())?;
+    result.and(converge(&present, &entries.routes, |change, route| {
+        netlink.change_route(change, route)
+    }))
+}
+
+/// Tries every change and returns the first error, so that one bad entry does not cut off the other peers.
+fn converge<T: Ord + Copy>(
+    present: &BTreeSet<T>,
+    wanted: &BTreeSet<T>,
+    mut apply: impl FnMut(Change, T) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut result = Ok(());
+    for item in present.difference(wanted) {
+        result = result.and(apply(Change::Delete, *item));
+    }
+    for item in wanted.difference(present) {
+        result = result.and(apply(Change::Set, *item));
+    }
+    result
+}

@@ -1,0 +1,102 @@
+//! The nftables table that masquerades Pods' outgoing traffic, and admits VXLAN packets only from the cluster's hosts.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+
+use khactl_model::nodes::{VXLAN_PORT, overlay_range};
+use khactl_vip::gate::channel::Channel;
+use khactl_vip::gate::message::{DUMP, Message};
+
+use crate::layout::{BRIDGE, VXLAN};
+use crate::{Network, tools};
+
+pub(crate) const TABLE: &str = "khactl-pods";
+
+const NFT_MSG_NEWRULE: u16 = 0x0a06;
+const NFT_MSG_GETRULE: u16 = 0x0a07;
+const NFPROTO_INET: u8 = 1;
+const NFTA_RULE_TABLE: u16 = 1;
+
+/// What was installed last.
+#[derive(Debug, Default)]
+pub(crate) struct Firewall {
+    text: String,
+    rules: Vec<u8>,
+}
+
+impl Firewall {
+    /// Replaces the table in one transaction, if it is outdated or was changed. Returns whether it was changed by something else.
+    pub(crate) async fn ensure(&mut self, network: &Network) -> io::Result<bool> {
+        let text = ruleset(network);
+        let changed = self.rules.is_empty() || tools::blocking(rules).await? != self.rules;
+        if changed || text != self.text {
+            tools::run("nft", "-f -", &text).await?;
+            self.rules = tools::blocking(rules).await?;
+            self.text = text;
+        }
+        Ok(changed)
+    }
+}
+
+/// The kernel's encoding of the table's rules, which is much cheaper to get than the output of `nft`. It identifies the table's
+/// content, because there are no counters or named sets.
+fn rules() -> io::Result<Vec<u8>> {
+    let mut request = Message::default();
+    request.begin(NFT_MSG_GETRULE, DUMP, &[NFPROTO_INET, 0, 0, 0]);
+    request.text(NFTA_RULE_TABLE, TABLE);
+    let mut rules = Vec::new();
+    // The header has the generation of the whole ruleset.
+    Channel::netfilter()?.dump(&request, NFT_MSG_NEWRULE, |rule| {
+        rules.extend_from_slice(rule.get(4..).unwrap_or_default())
+    })?;
+    Ok(rules)
+}
+
+fn keyword(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip" } else { "ip6" }
+}
+
+/// The forward chain keeps Pods from sending VXLAN packets, to which masquerading would give a peer's address.
+fn ruleset(network: &Network) -> String {
+    let own = network.address;
+    let ip = keyword(own);
+    let hosts: BTreeSet<IpAddr> = network
+        .peers
+        .iter()
+        .map(|peer| peer.address)
+        .chain([own])
+        .collect();
+    let hosts: Vec<String> = hosts
+        .iter()
+        .filter(|host| host.is_ipv4() == own.is_ipv4())
+        .map(ToString::to_string)
+        .collect();
+    let hosts = hosts.join(", ");
+    let masquerade: Vec<String> = network.pod_cidrs.iter().map(|pods| {
+        let (ip, overlay) = (keyword(pods.address()), overlay_range(*pods));
+        let multicast = if pods.address().is_ipv4() { "224.0.0.0/4" } else { "ff00::/8" };
+        format!("{ip} saddr {pods} {ip} daddr != {pods} {ip} daddr != {{ {overlay}, {multicast} }} masquerade fully-random")
+    }).collect();
+    let masquerade = masquerade.join("\n    ");
+    format!(
+        r#"table inet {TABLE}
+delete table inet {TABLE}
+table inet {TABLE} {{
+  chain input {{
+    type filter hook input priority -10;
+    udp dport {VXLAN_PORT} iifname != {{ "{BRIDGE}", "{VXLAN}" }} {ip} daddr {own} {ip} saddr {{ {hosts} }} accept
+    udp dport {VXLAN_PORT} drop
+  }}
+  chain forward {{
+    type filter hook forward priority -10;
+    udp dport {VXLAN_PORT} iifname {{ "{BRIDGE}", "{VXLAN}" }} {ip} daddr {{ {hosts} }} drop
+  }}
+  chain postrouting {{
+    type nat hook postrouting priority 110;
+    {masquerade}
+  }}
+}}
+"#
+    )
+}

@@ -1,0 +1,143 @@
+//! Rules in the host's iptables. A packet must pass every table, so khactl's own cannot override a FORWARD policy of DROP, which
+//! Docker and ufw set.
+
+use std::io;
+
+use khactl_model::spec::AddressPrefix;
+
+use crate::layout::{BRIDGE, VXLAN};
+use crate::tools;
+
+const MARK: &str = "-m comment --comment khactl-pods";
+
+/// Appends its rules, so that the operator's own take precedence.
+pub(crate) async fn allow_forwarding(pod_cidrs: &[AddressPrefix]) -> io::Result<()> {
+    for cidr in pod_cidrs {
+        let binary = if cidr.address().is_ipv4() {
+            "iptables"
+        } else {
+            "ip6tables"
+        };
+        // It fails without iptables, and for a table that was written with `nft`. Neither has a chain to add to.
+        let listed = tools::run(binary, "-w 5 -S FORWARD", "")
+            .await
+            .unwrap_or_default();
+        for rule in missing_rules(&listed) {
+            tools::run(binary, &format!("-w 5 {rule}"), "").await?;
+        }
+    }
+    Ok(())
+}
+
+fn missing_rules(listed: &str) -> Vec<String> {
+    let mut rules = Vec::new();
+    if listed.lines().any(|line| line == "-P FORWARD DROP") {
+        for device in [BRIDGE, VXLAN] {
+            for (direction, condition) in [
+                ("-i", ""),
+                ("-o", " -m conntrack --ctstate RELATED,ESTABLISHED,DNAT"),
+            ] {
+                let start = format!("-A FORWARD {direction} {device}");
+                if !listed
+                    .lines()
+                    .any(|line| line.starts_with(&start) && line.contains(MARK))
+                {
+                    rules.push(format!("{start}{condition} {MARK} -j ACCEPT"));
+                }
+            }
+        }
+    }
+    rules
+}
+
+/// Removes the rules of khactl, kube-proxy, the kubelet and portmap. kube-proxy may have chosen another backend than the host.
+pub(crate) async fn remove() -> io::Result<()> {
+    let mut result = Ok(());
+    for binary in [
+        "iptables",
+        "ip6tables",
+        "iptables-nft",
+        "ip6tables-nft",
+        "iptables-legacy",
+        "ip6tables-legacy",
+    ] {
+        let saved = tools::run(&format!("{binary}-save"), "", "")
+            .await
+            .unwrap_or_default();
+        let script = removal(&saved);
+        if !script.is_empty() {
+            let restored =
+                tools::run(&format!("{binary}-restore"), "--wait --noflush", &script).await;
+            result = result.and(restored.map(drop));
+        }
+    }
+    result
+}
+
+/// The input for `iptables-restore --noflush`. It names only what it deletes, so concurrent changes are kept.
+fn removal(saved: &str) -> String {
+    // Other container runtimes use the same chains for their port mappings.
+    let shared = saved.lines().any(|line| {
+        line.starts_with("-A CNI-HOSTPORT-DNAT ") && !line.contains(r#"name: \"khactl\""#)
+    });
+    let is_ours = |chain: &str| {
+        chain.starts_with("KUBE-")
+            || (!shared && (chain.starts_with("CNI-HOSTPORT-") || chain.starts_with("CNI-DN-")))
+    };
+    let mut script: Vec<String> = Vec::new();
+    let (mut table, mut commands, mut deletions) = ("", Vec::<String>::new(), Vec::<String>::new());
+    for line in saved.lines() {
+        let words: Vec<&str> = line.split(' ').collect();
+        if line.starts_with('*') {
+            table = line;
+        } else if let Some(chain) = words[0].strip_prefix(':').filter(|chain| is_ours(chain)) {
+            // Declaring a chain empties it.
+            commands.push(format!(":{chain} - [0:0]\n"));
+            deletions.push(format!("-X {chain}\n"));
+        } else if let Some(rule) = line.strip_prefix("-A ") {
+            let jumps = matches!(words[..], [.., "-j" | "-g", target] if is_ours(target));
+            if !is_ours(rule) && (jumps || rule.contains(MARK)) {
+                commands.push(format!("-D {rule}\n"));
+            }
+        } else if line == "COMMIT" && !commands.is_empty() {
+            script.push(format!("{table}\n"));
+            script.append(&mut commands);
+            script.append(&mut deletions);
+            script.push("COMMIT\n".to_owned());
+        }
+    }
+    script.concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_are_added_once_and_only_under_a_drop_policy() {
+        assert_eq!(missing_rules("-P FORWARD ACCEPT\n").len(), 0);
+        let rules = missing_rules("-P FORWARD DROP\n");
+        assert_eq!(rules.len(), 4);
+        assert_eq!(
+            missing_rules(&format!("-P FORWARD DROP\n{}", rules[1..].join("\n"))),
+            rules[..1]
+        );
+    }
+
+    #[test]
+    fn a_reset_deletes_no_rule_of_other_software() {
+        let saved = format!(
+            "*raw\n:OUTPUT ACCEPT [0:0]\nCOMMIT\n*filter\n:FORWARD DROP [0:0]\n:DOCKER - [0:0]\n:KUBE-A - [1:2]\n\
+             -A FORWARD -j DOCKER\n-A FORWARD -j KUBE-A\n-A FORWARD {MARK} -j ACCEPT\n-A KUBE-A -j KUBE-B\nCOMMIT\n"
+        );
+        assert_eq!(
+            removal(&saved),
+            format!(
+                "*filter\n:KUBE-A - [0:0]\n-D FORWARD -j KUBE-A\n-D FORWARD {MARK} -j ACCEPT\n-X KUBE-A\nCOMMIT\n"
+            )
+        );
+        let mapping = "*nat\n:CNI-DN-1 - [0:0]\n-A CNI-HOSTPORT-DNAT -m comment --comment \"dnat name: \\\"khactl\\\"\" -j CNI-DN-1\nCOMMIT\n";
+        assert!(removal(mapping).contains("-X CNI-DN-1"));
+        assert_eq!(removal(&mapping.replace("khactl", "podman")), "");
+    }
+}

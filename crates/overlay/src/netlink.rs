@@ -1,0 +1,361 @@
+//! Reads and changes links, addresses, routes and neighbors. The constants have the names of the kernel's headers.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+
+use khactl_model::nodes::VXLAN_PORT;
+use khactl_model::spec::AddressPrefix;
+use khactl_vip::gate::channel::Channel;
+use khactl_vip::gate::message::{ACK, CREATE, DUMP, EXCL, Message, find, find_text, find_u32};
+
+const NLM_F_REPLACE: u16 = 0x100;
+const AF_INET: u8 = 2;
+const AF_BRIDGE: u8 = 7;
+const AF_INET6: u8 = 10;
+
+// Each is followed by its `RTM_DEL` and its `RTM_GET`.
+const RTM_NEWLINK: u16 = 16;
+const RTM_NEWADDR: u16 = 20;
+const RTM_NEWROUTE: u16 = 24;
+const RTM_NEWNEIGH: u16 = 28;
+
+const IFF_UP: u32 = 1;
+const IFF_LOOPBACK: u32 = 8;
+const IFLA_ADDRESS: u16 = 1;
+const IFLA_IFNAME: u16 = 3;
+const IFLA_MTU: u16 = 4;
+const IFLA_LINKINFO: u16 = 18;
+const IFLA_INFO_KIND: u16 = 1;
+const IFLA_INFO_DATA: u16 = 2;
+const IFLA_VXLAN_ID: u16 = 1;
+const IFLA_VXLAN_LOCAL: u16 = 4;
+const IFLA_VXLAN_LEARNING: u16 = 7;
+const IFLA_VXLAN_PORT: u16 = 15;
+const IFLA_VXLAN_LOCAL6: u16 = 17;
+const IFLA_VXLAN_UDP_CSUM: u16 = 18;
+
+const IFA_ADDRESS: u16 = 1;
+const IFA_LOCAL: u16 = 2;
+const IFA_F_NODAD: u8 = 2;
+
+const RTA_DST: u16 = 1;
+const RTA_OIF: u16 = 4;
+const RTA_GATEWAY: u16 = 5;
+const RT_TABLE_MAIN: u8 = 254;
+const RTPROT_STATIC: u8 = 4;
+const RTN_UNICAST: u8 = 1;
+const RTNH_F_ONLINK: u32 = 4;
+
+const NDA_DST: u16 = 1;
+const NDA_LLADDR: u16 = 2;
+const NUD_PERMANENT: u16 = 0x80;
+const NTF_USE: u8 = 1;
+const NTF_SELF: u8 = 2;
+
+/// The VXLAN network identifier: ASCII "kha".
+const VNI: u32 = 0x006b_6861;
+
+pub(crate) type Mac = [u8; 6];
+
+#[derive(Debug, Clone)]
+pub(crate) struct Link {
+    pub(crate) index: u32,
+    pub(crate) name: String,
+    pub(crate) mac: Option<Mac>,
+    pub(crate) mtu: u32,
+    pub(crate) up: bool,
+    pub(crate) loopback: bool,
+    /// The outer source address of a VXLAN device.
+    pub(crate) source: Option<IpAddr>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Route {
+    pub(crate) destination: AddressPrefix,
+    pub(crate) gateway: Option<IpAddr>,
+    /// 0 unless it has exactly one interface.
+    pub(crate) index: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Neighbor {
+    pub(crate) address: IpAddr,
+    pub(crate) mac: Mac,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Table {
+    /// ARP and NDP.
+    Neighbors,
+    /// The forwarding database of a VXLAN device.
+    Tunnels,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Change {
+    Set,
+    Delete,
+}
+
+pub(crate) struct Netlink(Channel);
+
+impl Netlink {
+    pub(crate) fn open() -> io::Result<Self> {
+        Channel::route().map(Self)
+    }
+
+    /// `parse` gets the fixed header of each reply, which is as long as `header`, and its attributes.
+    fn dump<T>(
+        &mut self,
+        kind: u16,
+        header: &[u8],
+        parse: impl Fn(&[u8], &[u8]) -> Option<T>,
+    ) -> io::Result<Vec<T>> {
+        let mut request = Message::default();
+        request.begin(kind + 2, DUMP, header);
+        let mut found = Vec::new();
+        self.0.dump(&request, kind, |reply| {
+            if let Some((fixed, attributes)) = reply.split_at_checked(header.len()) {
+                found.extend(parse(fixed, attributes));
+            }
+        })?;
+        Ok(found)
+    }
+
+    pub(crate) fn links(&mut self) -> io::Result<Vec<Link>> {
+        self.dump(RTM_NEWLINK, &[0; 16], |header, attributes| {
+            let source = find(attributes, IFLA_LINKINFO)
+                .filter(|info| find_text(info, IFLA_INFO_KIND) == Some("vxlan"))
+                .and_then(|info| find(info, IFLA_INFO_DATA))
+                .and_then(|data| {
+                    find_address(data, IFLA_VXLAN_LOCAL)
+                        .or_else(|| find_address(data, IFLA_VXLAN_LOCAL6))
+                });
+            let flags = word(header, 2)?;
+            Some(Link {
+                index: word(header, 1)?,
+                name: find_text(attributes, IFLA_IFNAME)?.to_owned(),
+                mac: find(attributes, IFLA_ADDRESS).and_then(|bytes| bytes.try_into().ok()),
+                mtu: find_u32(attributes, IFLA_MTU)?,
+                up: flags & IFF_UP != 0,
+                loopback: flags & IFF_LOOPBACK != 0,
+                source,
+            })
+        })
+    }
+
+    pub(crate) fn link(&mut self, name: &str) -> io::Result<Option<Link>> {
+        Ok(self.links()?.into_iter().find(|link| link.name == name))
+    }
+
+    /// Creates a VXLAN device that sends from `source`, or a bridge without one. udev replaces a MAC address that is not set at
+    /// creation. The VXLAN device names no underlying interface, because the kernel would delete it together with that one.
+    pub(crate) fn create_link(
+        &mut self,
+        name: &str,
+        mac: Mac,
+        source: Option<IpAddr>,
+    ) -> io::Result<Link> {
+        let mut request = Message::default();
+        request.begin(RTM_NEWLINK, ACK | CREATE | EXCL, &[0; 16]);
+        request.text(IFLA_IFNAME, name);
+        request.attribute(IFLA_ADDRESS, &mac);
+        let info = request.nest(IFLA_LINKINFO);
+        if let Some(source) = source {
+            request.text(IFLA_INFO_KIND, "vxlan");
+            let data = request.nest(IFLA_INFO_DATA);
+            request.attribute(IFLA_VXLAN_ID, &VNI.to_ne_bytes());
+            request.attribute(IFLA_VXLAN_PORT, &VXLAN_PORT.to_be_bytes());
+            request.attribute(IFLA_VXLAN_LEARNING, &[0]);
+            if source.is_ipv4() {
+                request.attribute(IFLA_VXLAN_LOCAL, &octets(source));
+                // The inner packet has its own checksum, and some drivers compute the outer one wrongly.
+                request.attribute(IFLA_VXLAN_UDP_CSUM, &[0]);
+            } else {
+                request.attribute(IFLA_VXLAN_LOCAL6, &octets(source));
+            }
+            request.end(data);
+        } else {
+            request.text(IFLA_INFO_KIND, "bridge");
+        }
+        request.end(info);
+        self.0.execute(&request)?;
+        self.link(name)?
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    pub(crate) fn bring_up(&mut self, index: u32, mtu: u32) -> io::Result<()> {
+        let mut request = Message::default();
+        request.begin(
+            RTM_NEWLINK,
+            ACK,
+            &[0, index, IFF_UP, IFF_UP].map(u32::to_ne_bytes).concat(),
+        );
+        request.attribute(IFLA_MTU, &mtu.to_ne_bytes());
+        self.0.execute(&request)
+    }
+
+    pub(crate) fn delete_link(&mut self, index: u32) -> io::Result<()> {
+        self.0.execute(&begin(
+            RTM_NEWLINK,
+            Change::Delete,
+            &[0, index, 0, 0].map(u32::to_ne_bytes),
+        ))
+    }
+
+    /// The addresses of global scope, each with the index of its interface.
+    pub(crate) fn addresses(&mut self) -> io::Result<Vec<(u32, AddressPrefix)>> {
+        self.dump(RTM_NEWADDR, &[0; 8], |header, attributes| {
+            let address = find_address(attributes, IFA_LOCAL)
+                .or_else(|| find_address(attributes, IFA_ADDRESS))?;
+            let (prefix, scope) = (header[1], header[3]);
+            (scope == 0).then_some((word(header, 1)?, AddressPrefix::new(address, prefix).ok()?))
+        })
+    }
+
+    pub(crate) fn change_address(
+        &mut self,
+        change: Change,
+        index: u32,
+        address: AddressPrefix,
+    ) -> io::Result<()> {
+        let header = [
+            [family(address.address()), address.prefix(), IFA_F_NODAD, 0],
+            index.to_ne_bytes(),
+        ];
+        let mut request = begin(RTM_NEWADDR, change, &header);
+        request.attribute(IFA_LOCAL, &octets(address.address()));
+        request.attribute(IFA_ADDRESS, &octets(address.address()));
+        self.0.execute(&request)
+    }
+
+    /// The routes of the main table that `keep` selects, except default routes.
+    pub(crate) fn routes(&mut self, keep: impl Fn(&Route) -> bool) -> io::Result<BTreeSet<Route>> {
+        let found = self.dump(RTM_NEWROUTE, &[0; 12], |header, attributes| {
+            let (prefix, table) = (header[1], header[4]);
+            // The kernel also lists its path MTU exceptions, which have `RTM_F_CLONED`.
+            let cached = word(header, 2)? & 0x200 != 0;
+            let route = Route {
+                destination: AddressPrefix::new(find_address(attributes, RTA_DST)?, prefix).ok()?,
+                gateway: find_address(attributes, RTA_GATEWAY),
+                index: find_u32(attributes, RTA_OIF).unwrap_or(0),
+            };
+            (table == RT_TABLE_MAIN && !cached && keep(&route)).then_some(route)
+        })?;
+        Ok(found.into_iter().collect())
+    }
+
+    pub(crate) fn change_route(&mut self, change: Change, route: Route) -> io::Result<()> {
+        let destination = route.destination.address();
+        let flags = if destination.is_ipv4() {
+            RTNH_F_ONLINK
+        } else {
+            0
+        };
+        // A deletion without a protocol matches any.
+        let protocol = if matches!(change, Change::Set) {
+            RTPROT_STATIC
+        } else {
+            0
+        };
+        let header = [
+            [family(destination), route.destination.prefix(), 0, 0],
+            [RT_TABLE_MAIN, protocol, 0, RTN_UNICAST],
+            flags.to_ne_bytes(),
+        ];
+        let mut request = begin(RTM_NEWROUTE, change, &header);
+        request.attribute(RTA_DST, &octets(destination));
+        request.attribute(RTA_OIF, &route.index.to_ne_bytes());
+        if let Some(gateway) = route.gateway {
+            request.attribute(RTA_GATEWAY, &octets(gateway));
+        }
+        self.0.execute(&request)
+    }
+
+    /// The resolved unicast entries of one interface.
+    pub(crate) fn neighbors(&mut self, table: Table, index: u32) -> io::Result<BTreeSet<Neighbor>> {
+        let mut selector = [0; 12];
+        if matches!(table, Table::Tunnels) {
+            selector[0] = AF_BRIDGE;
+        }
+        let found = self.dump(RTM_NEWNEIGH, &selector, |header, attributes| {
+            let address = find_address(attributes, NDA_DST)?;
+            let mac: Mac = find(attributes, NDA_LLADDR)?.try_into().ok()?;
+            (word(header, 1)? == index && mac[0] & 1 == 0).then_some(Neighbor { address, mac })
+        })?;
+        Ok(found.into_iter().collect())
+    }
+
+    pub(crate) fn change_neighbor(
+        &mut self,
+        change: Change,
+        table: Table,
+        index: u32,
+        neighbor: Neighbor,
+    ) -> io::Result<()> {
+        let (family, flags) = match table {
+            Table::Neighbors => (family(neighbor.address), 0),
+            Table::Tunnels => (AF_BRIDGE, NTF_SELF),
+        };
+        let state = NUD_PERMANENT.to_ne_bytes();
+        let header = [
+            [family, 0, 0, 0],
+            index.to_ne_bytes(),
+            [state[0], state[1], flags, 0],
+        ];
+        let mut request = begin(RTM_NEWNEIGH, change, &header);
+        request.attribute(NDA_DST, &octets(neighbor.address));
+        request.attribute(NDA_LLADDR, &neighbor.mac);
+        self.0.execute(&request)
+    }
+
+    /// Makes the kernel look up a neighbor's MAC address, without waiting for the result.
+    pub(crate) fn resolve(&mut self, index: u32, address: IpAddr) -> io::Result<()> {
+        let header = [
+            [family(address), 0, 0, 0],
+            index.to_ne_bytes(),
+            [0, 0, NTF_USE, 0],
+        ];
+        let mut request = begin(RTM_NEWNEIGH, Change::Set, &header);
+        request.attribute(NDA_DST, &octets(address));
+        self.0.execute(&request)
+    }
+}
+
+fn begin(kind: u16, change: Change, header: &[[u8; 4]]) -> Message {
+    let mut request = Message::default();
+    match change {
+        Change::Set => request.begin(kind, ACK | CREATE | NLM_F_REPLACE, header.as_flattened()),
+        Change::Delete => request.begin(kind + 1, ACK, header.as_flattened()),
+    }
+    request
+}
+
+fn word(header: &[u8], position: usize) -> Option<u32> {
+    header
+        .as_chunks::<4>()
+        .0
+        .get(position)
+        .copied()
+        .map(u32::from_ne_bytes)
+}
+
+pub(crate) fn family(address: IpAddr) -> u8 {
+    if address.is_ipv4() { AF_INET } else { AF_INET6 }
+}
+
+pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    }
+}
+
+pub(crate) fn find_address(attributes: &[u8], kind: u16) -> Option<IpAddr> {
+    let bytes = find(attributes, kind)?;
+    <[u8; 4]>::try_from(bytes)
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+        .ok()
+}

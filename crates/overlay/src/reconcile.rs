@@ -1,0 +1,168 @@
+//! The loop that sets up the network, and repairs it after a network restart or a firewall reload.
+
+use std::io;
+use std::time::Duration;
+
+use khactl_errors::codes;
+use khactl_model::status::Problem;
+use khactl_sys::clock::boottime;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::firewall::Firewall;
+use crate::netlink::Mac;
+use crate::{
+    CHANGING, Health, Network, Options, devices, enable_forwarding, host_services, iptables,
+    layout, problem, tools,
+};
+
+const INTERVAL_MS: u64 = 3_000;
+/// A pass reads every peer's entries.
+const INTERVAL_MS_PER_PEER: u64 = 5;
+/// These checks run commands.
+const HOST_FIREWALL_INTERVAL: Duration = Duration::from_secs(20);
+
+pub(crate) async fn run(
+    options: &Options,
+    mut wanted: watch::Receiver<Option<Network>>,
+    health: &watch::Sender<Health>,
+) {
+    let mut reconciler = Reconciler::default();
+    loop {
+        let changing = CHANGING.lock().await;
+        if wanted.has_changed().is_err() {
+            return;
+        }
+        let network = wanted.borrow_and_update().clone();
+        let found = if let Some(network) = &network {
+            reconciler.pass(options, network).await
+        } else {
+            reconciler = Reconciler::default();
+            Health::default()
+        };
+        drop(changing);
+        if *health.borrow() != found {
+            for problem in &found.problems {
+                tracing::warn!(code = %problem.code, "{}", problem.text);
+            }
+            health.send_replace(found);
+        }
+        let peers = network.map_or(0, |network| network.peers.len() as u64);
+        let _unchanged = timeout(
+            Duration::from_millis(INTERVAL_MS + INTERVAL_MS_PER_PEER * peers),
+            wanted.changed(),
+        )
+        .await;
+    }
+}
+
+#[derive(Default)]
+struct Reconciler {
+    firewall: Firewall,
+    /// When the host's firewall was last checked, and the result.
+    host_firewall: Option<(Duration, Option<Problem>)>,
+    /// The interface for which the running firewalld has been configured.
+    opened: Option<String>,
+}
+
+impl Reconciler {
+    async fn pass(&mut self, options: &Options, network: &Network) -> Health {
+        let mut problems = Vec::new();
+        let result = if let Some(mac) = layout::mac(&network.config.ranges) {
+            self.set_up(options, network, mac, &mut problems)
+                .await
+                .map(|()| true)
+        } else {
+            // An earlier range may now belong to another node.
+            tools::remove_file(&options.cni_file()).map(|_| false)
+        };
+        if let Err(error) = &result {
+            problems.push(problem(
+                codes::OVERLAY_SETUP_FAILED,
+                "",
+                format!("cannot set up the pod network: {error}"),
+                "fix the cause, and khanode tries again; if the host's address has changed, restore it or join the node again",
+            ));
+        }
+        if let Some(peer) = network
+            .peers
+            .iter()
+            .find(|peer| peer.address.is_ipv4() != network.address.is_ipv4())
+        {
+            problems.push(problem(
+                codes::OVERLAY_FAMILIES_DIFFER,
+                "",
+                format!("the pod network cannot reach the host at {} from {}", peer.address, network.address),
+                "give all hosts an advertiseAddress of the same IP family, and join the changed nodes again",
+            ));
+        }
+        Health {
+            ready: result.unwrap_or(false),
+            problems,
+        }
+    }
+
+    /// The order matters: the VXLAN port is filtered before it opens, and the CNI configuration makes the Node Ready.
+    async fn set_up(
+        &mut self,
+        options: &Options,
+        network: &Network,
+        mac: Mac,
+        problems: &mut Vec<Problem>,
+    ) -> io::Result<()> {
+        enable_forwarding(options, &network.pod_cidrs)?;
+        let unmanaged = host_services::set_unmanaged(options, true).await;
+        problems.extend(host_problem("NetworkManager", unmanaged));
+        let reloaded = self.firewall.ensure(network).await?;
+        let owned = network.clone();
+        let (interface, mtu) = tools::blocking(move || devices::ensure(&owned, mac)).await?;
+        if reloaded
+            || self
+                .host_firewall
+                .as_ref()
+                .is_none_or(|(at, _)| boottime().saturating_sub(*at) >= HOST_FIREWALL_INTERVAL)
+        {
+            let result = self.open_host_firewall(options, network, interface).await;
+            self.host_firewall = Some((boottime(), host_problem("firewall", result)));
+        }
+        problems.extend(
+            self.host_firewall
+                .as_ref()
+                .and_then(|(_, found)| found.clone()),
+        );
+        // A member that gets a kubelet has only its overlay address at first.
+        let ranges = &network.config.ranges;
+        if network.runs_pods && ranges.iter().all(|range| range.host_bits() > 0) {
+            tools::write_file(&options.cni_file(), &layout::cni_config(ranges, mtu))?;
+        }
+        Ok(())
+    }
+
+    async fn open_host_firewall(
+        &mut self,
+        options: &Options,
+        network: &Network,
+        interface: String,
+    ) -> io::Result<()> {
+        if !host_services::firewalld_runs(options).await {
+            self.opened = None;
+        } else if self.opened.as_ref() != Some(&interface) {
+            host_services::open_firewalld(options, &interface, &network.pod_cidrs).await?;
+            self.opened = Some(interface);
+        }
+        iptables::allow_forwarding(&network.pod_cidrs).await
+    }
+}
+
+fn host_problem(subject: &str, result: io::Result<()>) -> Option<Problem> {
+    let text = format!(
+        "cannot configure the host's {subject} for the pod network: {}",
+        result.err()?
+    );
+    Some(problem(
+        codes::OVERLAY_HOST_SETTING_FAILED,
+        subject,
+        text,
+        "fix the cause; docs/nodes.md lists the settings that the pod network needs",
+    ))
+}

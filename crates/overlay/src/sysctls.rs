@@ -1,0 +1,79 @@
+//! The sysctls that Pod traffic needs. All belong to the network namespace.
+
+use std::path::Path;
+use std::{fs, io};
+
+use khactl_model::spec::AddressPrefix;
+
+use crate::Options;
+use crate::tools::context;
+use crate::undo::Undo;
+
+const ROOT: &str = "/proc/sys/net";
+const IPV6_FORWARDING: &str = "ipv6/conf/all/forwarding";
+/// kube-proxy sets it. It is unsafe without kube-proxy's rules, so a reset restores it too.
+const ROUTE_LOCALNET: &str = "ipv4/conf/all/route_localnet";
+
+fn read(name: &str) -> Option<String> {
+    Some(
+        fs::read_to_string(Path::new(ROOT).join(name))
+            .ok()?
+            .trim()
+            .to_owned(),
+    )
+}
+
+/// Skips a sysctl that does not exist, such as that of a deleted interface.
+pub(crate) fn set(name: &str, value: &str) -> io::Result<()> {
+    if read(name).is_none_or(|present| present == value) {
+        return Ok(());
+    }
+    let path = format!("{ROOT}/{name}");
+    fs::write(&path, value).map_err(context(&path))
+}
+
+/// Turns on forwarding and the filtering of bridged traffic for the Pods' IP families, and records the old values for
+/// [`crate::remove`].
+pub fn enable_forwarding(options: &Options, pod_cidrs: &[AddressPrefix]) -> io::Result<()> {
+    let mut wanted: Vec<(String, &str)> = Vec::new();
+    for cidr in pod_cidrs {
+        let names = if cidr.address().is_ipv4() {
+            ["ipv4/ip_forward", "bridge/bridge-nf-call-iptables"]
+        } else {
+            wanted.extend(router_advertisements()?.into_iter().map(|name| (name, "2")));
+            [IPV6_FORWARDING, "bridge/bridge-nf-call-ip6tables"]
+        };
+        wanted.extend(names.map(|name| (name.to_owned(), "1")));
+    }
+    wanted.retain(|(name, value)| read(name).is_some_and(|present| present != *value));
+    Undo::update(options, |undo| {
+        for name in wanted
+            .iter()
+            .map(|(name, _)| name.as_str())
+            .chain([ROUTE_LOCALNET])
+        {
+            if let Some(original) = read(name) {
+                undo.sysctls.entry(name.to_owned()).or_insert(original);
+            }
+        }
+    })?;
+    wanted.iter().try_for_each(|(name, value)| set(name, value))
+}
+
+/// The `accept_ra` of the interfaces that would lose their default route when forwarding is turned on. Pods are never routers.
+fn router_advertisements() -> io::Result<Vec<String>> {
+    if read(IPV6_FORWARDING).as_deref() != Some("0") {
+        return Ok(Vec::new());
+    }
+    Ok(khactl_sys::interfaces::list()?
+        .into_iter()
+        .filter(|link| {
+            !link.loopback
+                && !["kha-", "veth"]
+                    .iter()
+                    .any(|prefix| link.name.starts_with(prefix))
+        })
+        .map(|link| format!("ipv6/conf/{}/accept_ra", link.name))
+        .filter(|name| read(name).as_deref() == Some("1"))
+        .collect())
+}

@@ -1,0 +1,44 @@
+//! The record of the host settings that khanode has changed. A setting is recorded before it is changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Options, tools};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Undo {
+    /// The original values, by path below `/proc/sys/net`.
+    pub(crate) sysctls: BTreeMap<String, String>,
+    /// Each zone and what was added to it, such as `port=8472/udp`.
+    pub(crate) firewalld: BTreeSet<(String, String)>,
+}
+
+impl Undo {
+    pub(crate) fn path(options: &Options) -> PathBuf {
+        options.data_dir.join("network-undo.json")
+    }
+
+    /// `None` if khanode has not set up a network on this host.
+    pub(crate) fn load(options: &Options) -> io::Result<Option<Self>> {
+        let path = Self::path(options);
+        match std::fs::read(&path) {
+            // A damaged record must not keep the network down.
+            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes).unwrap_or_else(|error| {
+                tracing::warn!(%error, path = %path.display(), "the original network settings are lost");
+                Self::default()
+            }))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(tools::context(&path.to_string_lossy())(error)),
+        }
+    }
+
+    pub(crate) fn update(options: &Options, change: impl FnOnce(&mut Self)) -> io::Result<()> {
+        let mut undo = Self::load(options)?.unwrap_or_default();
+        change(&mut undo);
+        tools::write_file(&Self::path(options), &serde_json::to_string(&undo)?).map(drop)
+    }
+}

@@ -1,0 +1,383 @@
+//! The built-in network between network namespaces. The tests attach Pods as the bridge plug-in does, and translate the `kubernetes`
+//! Service as kube-proxy does.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::process::Command;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use khactl_errors::codes;
+use khactl_model::nodes::{NetworkConfig, Peer, VXLAN_PORT, overlay_address};
+use khactl_model::spec::AddressPrefix;
+use khactl_overlay::{Health, Network, Options};
+use khactl_sys::clock::boottime;
+use khactl_sys::own_network::within_own_network;
+use tokio::sync::watch;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let start = boottime();
+    while !condition() {
+        assert!(
+            boottime().saturating_sub(start) < TIMEOUT,
+            "timed out: {what}"
+        );
+        thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn block_on<T>(work: impl Future<Output = T> + Send) -> T {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(work)
+}
+
+fn ip(text: &str) -> IpAddr {
+    text.parse().unwrap()
+}
+
+fn pod_cidrs() -> [AddressPrefix; 2] {
+    ["10.244.0.0/16", "fd00:244::/56"].map(|text| text.parse().unwrap())
+}
+
+struct Namespace(File);
+
+impl Namespace {
+    fn new() -> Self {
+        let own = Self(
+            within_own_network(|| File::open("/proc/thread-self/ns/net"))
+                .unwrap()
+                .unwrap(),
+        );
+        own.sh("ip link set lo up; echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad; echo 0 >/proc/sys/net/ipv4/ip_forward");
+        own
+    }
+
+    /// Threads and processes that `work` starts are in the namespace too.
+    fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        thread::scope(|scope| {
+            let inside = scope.spawn(|| {
+                rustix::thread::move_into_link_name_space(self.0.as_fd(), None).unwrap();
+                work()
+            });
+            inside.join().unwrap()
+        })
+    }
+
+    fn sh(&self, script: &str) -> String {
+        let output = self.enter(|| Command::new("sh").args(["-ec", script]).output().unwrap());
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// A new namespace whose `eth0` is on a bridge of this one.
+    fn attach(&self, bridge: &str, port: &str, mtu: u64, addresses: [&str; 2]) -> Self {
+        let other = Self::new();
+        let path = format!("/proc/{}/fd/{}", std::process::id(), other.0.as_raw_fd());
+        self.sh(&format!("ip link add {port} mtu {mtu} type veth peer name eth0 mtu {mtu} netns {path}; ip link set {port} master {bridge} up"));
+        other.sh(&format!(
+            "ip link set eth0 up; ip addr add {}/24 dev eth0; ip addr add {}/64 dev eth0 nodad",
+            addresses[0], addresses[1]
+        ));
+        other
+    }
+
+    fn connect(&self, to: SocketAddr) -> TcpStream {
+        let mut stream = None;
+        until(&format!("a connection to {to}"), || {
+            stream =
+                self.enter(|| TcpStream::connect_timeout(&to, Duration::from_millis(500)).ok());
+            stream.is_some()
+        });
+        stream.unwrap()
+    }
+
+    /// Sends 1 MB, and returns the source address that the receiver sees.
+    fn send(&self, receiver: &Self, address: &str) -> IpAddr {
+        let listener = receiver.enter(|| TcpListener::bind((ip(address), 0)).unwrap());
+        let mut client = self.connect(listener.local_addr().unwrap());
+        let writer = thread::spawn(move || client.write_all(&vec![7; 1_000_000]).unwrap());
+        let (mut server, source) = listener.accept().unwrap();
+        server.set_read_timeout(Some(TIMEOUT)).unwrap();
+        assert_eq!(server.read_to_end(&mut Vec::new()).unwrap(), 1_000_000);
+        writer.join().unwrap();
+        source.ip()
+    }
+}
+
+/// A switch, and the hosts 1 to 3 on it.
+fn hosts() -> (Namespace, [Namespace; 3]) {
+    let switch = Namespace::new();
+    switch.sh("ip link add br0 type bridge; ip link set br0 up");
+    let all = [1, 2, 3].map(|id| {
+        switch.attach(
+            "br0",
+            &format!("port{id}"),
+            1_400,
+            [&format!("10.77.0.{id}"), &format!("fd00:77::{id}")],
+        )
+    });
+    (switch, all)
+}
+
+/// `underlay` followed by an id is a host's address. Host 3 has no kubelet.
+fn network(underlay: &str, id: u64) -> Network {
+    let peer = |id: u64| {
+        let ranges: [AddressPrefix; 2] = if id == 3 {
+            pod_cidrs().map(|cidr| overlay_address(id, cidr))
+        } else {
+            [format!("10.244.{id}.0/24"), format!("fd00:244:0:{id}::/64")]
+                .map(|text| text.parse().unwrap())
+        };
+        Peer {
+            address: ip(&format!("{underlay}{id}")),
+            ranges: ranges.to_vec(),
+        }
+    };
+    Network {
+        address: peer(id).address,
+        pod_cidrs: pod_cidrs().to_vec(),
+        service_cidrs: Vec::new(),
+        config: NetworkConfig {
+            ranges: peer(id).ranges,
+            ..NetworkConfig::default()
+        },
+        peers: (1..=3).map(peer).collect(),
+        runs_pods: id != 3,
+    }
+}
+
+fn options(directory: &tempfile::TempDir) -> Options {
+    Options {
+        data_dir: directory.path().to_owned(),
+        nested: true,
+    }
+}
+
+struct Agent {
+    wanted: watch::Sender<Option<Network>>,
+    thread: JoinHandle<()>,
+    directory: tempfile::TempDir,
+}
+
+impl Agent {
+    fn start(host: &Namespace, network: Network) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let (wanted, receiver) = watch::channel(Some(network));
+        let (sender, health) = watch::channel(Health::default());
+        let run = khactl_overlay::run(options(&directory), receiver, sender);
+        let thread = host.enter(|| thread::spawn(|| block_on(run)));
+        until("the first result", || *health.borrow() != Health::default());
+        assert_eq!(
+            *health.borrow(),
+            Health {
+                ready: true,
+                problems: Vec::new()
+            }
+        );
+        Self {
+            wanted,
+            thread,
+            directory,
+        }
+    }
+
+    fn pod(&self, host: &Namespace, id: u64) -> Namespace {
+        let text = fs::read(self.directory.path().join("cni/10-khactl.conflist")).unwrap();
+        let config: serde_json::Value = serde_json::from_slice(&text).unwrap();
+        let plugin = &config["plugins"][0];
+        let (bridge, mtu) = (
+            plugin["bridge"].as_str().unwrap(),
+            plugin["mtu"].as_u64().unwrap(),
+        );
+        let pod = host.attach(
+            bridge,
+            "veth0",
+            mtu,
+            [&format!("10.244.{id}.2"), &format!("fd00:244:0:{id}::2")],
+        );
+        pod.sh(&format!(
+            "ip route add default via 10.244.{id}.1; ip -6 route add default via fd00:244:0:{id}::1"
+        ));
+        pod
+    }
+
+    fn stop(self) -> tempfile::TempDir {
+        drop(self.wanted);
+        self.thread.join().unwrap();
+        self.directory
+    }
+}
+
+#[test]
+fn traffic_of_both_families_survives_repairs_and_a_reset_undoes_everything() {
+    let settings = "ip -o addr; nft list ruleset; cd /proc/sys/net; cat ipv4/ip_forward ipv6/conf/all/forwarding ipv6/conf/eth0/accept_ra";
+    for (underlay, mtu) in [("10.77.0.", "mtu 1350"), ("fd00:77::", "mtu 1330")] {
+        let (_switch, [one, two, member]) = hosts();
+        until("a link-local address", || {
+            one.sh("ip addr show dev eth0 -tentative").contains("fe80")
+        });
+        let original = one.sh(settings);
+        let [first, second, third] = [(&one, 1), (&two, 2), (&member, 3)]
+            .map(|(host, id)| Agent::start(host, network(underlay, id)));
+        let (near, far) = (first.pod(&one, 1), second.pod(&two, 2));
+        assert!(near.sh("ip link show eth0").contains(mtu));
+        let assert_connected = || {
+            assert_eq!(near.send(&far, "10.244.2.2"), ip("10.244.1.2"));
+            assert_eq!(near.send(&far, "fd00:244:0:2::2"), ip("fd00:244:0:1::2"));
+            assert_eq!(member.send(&near, "10.244.1.2"), ip("198.19.240.3"));
+            assert_eq!(member.send(&near, "fd00:244:0:1::2"), ip("fd6b:6861::3"));
+            assert_eq!(near.send(&member, "10.77.0.3"), ip("10.77.0.1"));
+            assert_eq!(near.send(&member, "fd00:77::3"), ip("fd00:77::1"));
+        };
+        assert_connected();
+
+        let untouched = "nft -a list ruleset; ip -o link show kha-vxlan";
+        let before = member.sh(untouched);
+        one.sh("nft flush ruleset; ip addr flush dev kha-pods scope global; echo 0 >/proc/sys/net/ipv4/ip_forward; ip link del kha-vxlan");
+        two.sh("ip link set kha-vxlan down");
+        until("the rules are back", || {
+            one.sh("nft list ruleset").contains("masquerade")
+        });
+        assert_connected();
+        assert_eq!(member.sh(untouched), before);
+
+        let directory = first.stop();
+        assert_connected();
+
+        second
+            .wanted
+            .send_modify(|wanted| wanted.as_mut().unwrap().peers.truncate(2));
+        until("a removed peer is forgotten", || {
+            let entries = two.sh("ip route; ip -6 route; ip neigh show dev kha-vxlan; bridge fdb show dev kha-vxlan; nft list ruleset");
+            !["198.19.240.3", "fd6b:6861::3", &format!("{underlay}3")]
+                .iter()
+                .any(|address| entries.contains(*address))
+        });
+        second.stop();
+        third.stop();
+
+        one.sh("ip link del veth0; nft add table ip kube-proxy");
+        assert_eq!(
+            one.enter(|| block_on(khactl_overlay::remove(&options(&directory)))),
+            Vec::<String>::new()
+        );
+        assert_eq!(one.sh(settings), original);
+    }
+}
+
+#[test]
+fn only_peers_reach_the_vxlan_port() {
+    let (_switch, [one, two, stranger]) = hosts();
+    let [first, second] = [(&one, 1), (&two, 2)].map(|(host, id)| {
+        let mut wanted = network("10.77.0.", id);
+        wanted.peers.truncate(2);
+        Agent::start(host, wanted)
+    });
+    let pod = second.pod(&two, 2);
+    first.stop();
+    one.sh("ip link del kha-vxlan");
+    let mut bound = None;
+    until("the port is free", || {
+        bound = one.enter(|| UdpSocket::bind(("10.77.0.1", VXLAN_PORT)).ok());
+        bound.is_some()
+    });
+    let port = bound.unwrap();
+    port.set_read_timeout(Some(TIMEOUT)).unwrap();
+    for (sender, text) in [(&stranger, "host"), (&pod, "pod"), (&two, "peer")] {
+        sender.enter(|| {
+            UdpSocket::bind("0.0.0.0:0")
+                .unwrap()
+                .send_to(text.as_bytes(), ("10.77.0.1", VXLAN_PORT))
+                .unwrap()
+        });
+        // The datagram has arrived by the time that this has.
+        sender.send(&one, "10.77.0.1");
+    }
+    let mut buffer = [0; 8];
+    let length = port.recv(&mut buffer).unwrap();
+    assert_eq!(&buffer[..length], b"peer");
+    second.stop();
+}
+
+#[test]
+fn a_connection_to_a_lost_api_server_is_reset_once_the_service_has_dropped_it() {
+    for (underlay, family, service) in [
+        ("10.77.0.", "ip", "10.96.0.1"),
+        ("fd00:77::", "ip6", "fd00:96::1"),
+    ] {
+        let (switch, [node, failing, healthy]) = hosts();
+        // A host that only ignores echoes is not lost.
+        healthy.sh("echo 1 >/proc/sys/net/ipv4/icmp_echo_ignore_all; echo 1 >/proc/sys/net/ipv6/icmp/echo_ignore_all");
+        let servers = [2, 3].map(|id| SocketAddr::new(ip(&format!("{underlay}{id}")), 6443));
+        let _listeners = [(&failing, servers[0]), (&healthy, servers[1])]
+            .map(|(host, address)| host.enter(|| TcpListener::bind(address).unwrap()));
+        let cluster_ip = SocketAddr::new(ip(service), 443);
+        let mut wanted = network(underlay, 1);
+        wanted.config.api_service = Some(cluster_ip);
+        wanted.config.api_servers = servers.to_vec();
+        let agent = Agent::start(&node, wanted);
+        let pod = agent.pod(&node, 1);
+        node.sh("nft 'add table inet proxy; add chain inet proxy services { type nat hook prerouting priority -100; }; \
+                 add chain inet proxy forward { type filter hook forward priority 0; }; add rule inet proxy forward ct state invalid drop'");
+        let route_to = |target: SocketAddr| {
+            node.sh(&format!(
+                "nft 'flush chain inet proxy services; \
+                 add rule inet proxy services {family} daddr {service} tcp dport 443 counter dnat {family} to {target}'"
+            ));
+        };
+        route_to(servers[1]);
+        let kept = pod.connect(cluster_ip);
+        route_to(servers[0]);
+        let orphan = pod.connect(cluster_ip);
+
+        // This clears the counter.
+        route_to(servers[0]);
+        switch.sh("ip link set port2 down");
+        until("the Pod's answer is sent to the lost host", || {
+            !node
+                .sh("nft list chain inet proxy services")
+                .contains("packets 0 ")
+        });
+        route_to(servers[1]);
+        until("the reset", || {
+            orphan
+                .take_error()
+                .unwrap()
+                .is_some_and(|error| error.kind() == ErrorKind::ConnectionReset)
+        });
+        assert!(kept.take_error().unwrap().is_none());
+        agent.stop();
+    }
+}
+
+#[test]
+fn preflight_names_conflicts_and_a_reset_leaves_another_kubelets_rules() {
+    let (_switch, [own, foreign, _]) = hosts();
+    let directory = tempfile::tempdir().unwrap();
+    let check = |host: &Namespace| -> Vec<String> {
+        let problems = host.enter(|| {
+            block_on(khactl_overlay::preflight(
+                &options(&directory),
+                &pod_cidrs(),
+            ))
+        });
+        problems.into_iter().map(|problem| problem.code).collect()
+    };
+    Agent::start(&own, network("10.77.0.", 1)).stop();
+    assert_eq!(check(&own), Vec::<String>::new());
+
+    foreign.sh("ip route add 10.244.9.0/24 via 10.77.0.9; ip link add other up type vxlan id 1 dstport 8472; nft add table ip kube-proxy");
+    assert_eq!(
+        check(&foreign),
+        [codes::OVERLAY_RANGE_OVERLAPS, codes::OVERLAY_PORT_TAKEN]
+    );
+    foreign.enter(|| block_on(khactl_overlay::remove(&options(&directory))));
+    assert!(foreign.sh("nft list tables").contains("kube-proxy"));
+}
