@@ -1,6 +1,6 @@
 //! The copy that `khactl backup restore --rehearsal` makes. It shares its ID, keys and data with a cluster that may be running.
 //!
-//! Its stored spec has no VIP, backup target or alert receiver (`ValidSpec::for_rehearsal`), so no loop needs to know about
+//! Its stored spec has no VIP, nodes, backup target or alert receiver (`ValidSpec::for_rehearsal`), so no loop needs to know about
 //! rehearsals. The marker keeps later specs that way, and keeps other hosts out.
 
 use khactl_errors::codes;

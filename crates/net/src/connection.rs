@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::transport::server::Connected;
 
 use super::caller::Caller;
@@ -14,17 +13,17 @@ use super::caller::Caller;
 pub(super) struct Connection<S> {
     stream: S,
     caller: Caller,
-    _permit: OwnedSemaphorePermit,
+    _permit: Box<dyn Send + Sync>,
     /// Whether the CA that signed the caller's certificate may no longer be trusted.
     revoked: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl<S> Connection<S> {
-    pub(super) fn new(stream: S, caller: Caller, permit: OwnedSemaphorePermit) -> Self {
+    pub(super) fn new(stream: S, caller: Caller, permit: impl Send + Sync + 'static) -> Self {
         Self {
             stream,
             caller,
-            _permit: permit,
+            _permit: Box::new(permit),
             revoked: Box::new(|| false),
         }
     }

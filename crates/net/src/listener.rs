@@ -3,16 +3,18 @@
 //! Each handshake runs in its own task with a timeout. At the concurrency limit the oldest is aborted, so that stalled clients cannot
 //! lock out others.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use khactl_model::state::NODES_MAX;
 use khactl_pki::{CertFacts, Pin};
-use tokio::net::{TcpListener, TcpStream};
+use rustix::process::{Resource, getrlimit};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
@@ -33,6 +35,8 @@ const HANDSHAKES_MAX: usize = 128;
 const ANONYMOUS_MAX: usize = 64;
 /// The connection limit for callers with a role: seven hosts and a few users.
 const AUTHENTICATED_MAX: usize = 512;
+/// The connection limit for one node. It includes dead connections that the keepalive has not closed yet.
+const PER_NODE_MAX: usize = 8;
 /// The delay after a failed accept. The usual cause is file descriptor exhaustion, and no event signals that one was freed.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -61,6 +65,38 @@ impl TlsListener {
             live: Arc::clone(live),
             http1: false,
         })
+    }
+
+    /// Binds an address that this host may not have yet, such as a VIP.
+    ///
+    /// # Errors
+    /// [`NetError::Listen`].
+    pub fn bind_floating(
+        address: SocketAddr,
+        live: &Arc<LiveCertificate>,
+    ) -> Result<Self, NetError> {
+        let listen = || -> io::Result<TcpListener> {
+            let socket = if address.is_ipv4() {
+                TcpSocket::new_v4()?
+            } else {
+                TcpSocket::new_v6()?
+            };
+            socket.set_reuseaddr(true)?;
+            // This option applies to both IP families.
+            rustix::net::sockopt::set_ip_freebind(&socket, true)?;
+            socket.bind(address)?;
+            socket.listen(1024)
+        };
+        Ok(Self {
+            listener: listen().map_err(|source| NetError::Listen { address, source })?,
+            address,
+            live: Arc::clone(live),
+            http1: false,
+        })
+    }
+
+    pub fn certificate(&self) -> Arc<LiveCertificate> {
+        Arc::clone(&self.live)
     }
 
     /// Accepts HTTP/1.1 as well as HTTP/2.
@@ -114,15 +150,39 @@ pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener, NetError> {
 struct ConnectionLimits {
     anonymous: Arc<Semaphore>,
     authenticated: Arc<Semaphore>,
+    /// Apart from the others, so that nodes cannot lock out members or users.
+    nodes: Arc<Semaphore>,
+    /// By name and key, because a removed node keeps a certificate for a name that another may have now.
+    each_node: Mutex<BTreeMap<String, Arc<Semaphore>>>,
 }
 
 impl ConnectionLimits {
-    fn try_acquire(&self, identity: &Identity) -> Option<OwnedSemaphorePermit> {
-        let class = match identity {
-            Identity::None => &self.anonymous,
-            _ => &self.authenticated,
-        };
-        Arc::clone(class).try_acquire_owned().ok()
+    fn new(nodes_max: usize) -> Self {
+        Self {
+            anonymous: Arc::new(Semaphore::new(ANONYMOUS_MAX)),
+            authenticated: Arc::new(Semaphore::new(AUTHENTICATED_MAX)),
+            nodes: Arc::new(Semaphore::new(nodes_max)),
+            each_node: Mutex::default(),
+        }
+    }
+
+    fn try_acquire(&self, identity: &Identity, key_pin: &str) -> Option<Vec<OwnedSemaphorePermit>> {
+        let acquire = |limit: &Arc<Semaphore>| Arc::clone(limit).try_acquire_owned().ok();
+        Some(match identity {
+            Identity::None => vec![acquire(&self.anonymous)?],
+            Identity::Node { name } => {
+                let mut each = self
+                    .each_node
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner);
+                each.retain(|_, limit| limit.available_permits() < PER_NODE_MAX);
+                let own = each
+                    .entry(format!("{name} {key_pin}"))
+                    .or_insert_with(|| Arc::new(Semaphore::new(PER_NODE_MAX)));
+                vec![acquire(own)?, acquire(&self.nodes)?]
+            }
+            _ => vec![acquire(&self.authenticated)?],
+        })
     }
 }
 
@@ -132,10 +192,13 @@ async fn accept(
     http1: bool,
     ready: mpsc::Sender<Connection<TlsStream<TcpStream>>>,
 ) -> Infallible {
-    let limits = Arc::new(ConnectionLimits {
-        anonymous: Arc::new(Semaphore::new(ANONYMOUS_MAX)),
-        authenticated: Arc::new(Semaphore::new(AUTHENTICATED_MAX)),
-    });
+    // Nodes must not use up the descriptors that the Raft store needs.
+    let files = getrlimit(Resource::Nofile)
+        .current
+        .and_then(|limit| usize::try_from(limit).ok());
+    let limits = Arc::new(ConnectionLimits::new(
+        (files.unwrap_or(usize::MAX) / 2).min(2 * NODES_MAX),
+    ));
     let mut handshakes = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     loop {
@@ -196,7 +259,7 @@ async fn authenticate(
         ),
         _ => (Identity::None, None),
     };
-    let Some(permit) = limits.try_acquire(&identity) else {
+    let Some(permit) = limits.try_acquire(&identity, key_pin.as_deref().unwrap_or_default()) else {
         tracing::warn!(%peer, %identity, "too many open connections; closing the new connection");
         return;
     };
@@ -217,4 +280,28 @@ async fn authenticate(
     let _ = ready
         .send(Connection::new(stream, caller, permit).until(revoked))
         .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_lock_out_neither_each_other_nor_members() {
+        let limits = ConnectionLimits::new(PER_NODE_MAX + 1);
+        let node = |name: &str, key_pin: &str| {
+            limits.try_acquire(&Identity::Node { name: name.into() }, key_pin)
+        };
+        let open: Vec<_> = std::iter::from_fn(|| node("n1", "old")).collect();
+        assert_eq!(open.len(), PER_NODE_MAX);
+        let _successor = node("n1", "new").unwrap();
+        assert!(node("n2", "other").is_none());
+        assert!(
+            limits
+                .try_acquire(&Identity::Host { name: "cp1".into() }, "")
+                .is_some()
+        );
+        drop(open);
+        assert!(node("n1", "old").is_some());
+    }
 }

@@ -200,8 +200,8 @@ impl Contents {
         })
     }
 
-    /// A digest of the keys, files, manifests and spec, followed by one of the tokens, and one of the keys and the bundle. It includes
-    /// sealed data, so it reveals nothing about a weak secret in a file.
+    /// A digest of the keys, files, manifests and spec, followed by one of the tokens and nodes, and one of the keys and the bundle.
+    /// It includes sealed data, so it reveals nothing about a weak secret in a file.
     pub(crate) fn inputs(&self) -> String {
         let files: Vec<_> = self
             .files
@@ -226,9 +226,15 @@ impl Contents {
             // An earlier full backup may hold the damage of a member that has been repaired since.
             self.state.last_etcd_repair(),
         );
+        let nodes = self.state.restorable_nodes();
         let parts = [
             serde_json::to_vec(&all),
-            serde_json::to_vec(&self.state.tokens),
+            // Without nodes, the digest is the one that older agents compute.
+            if nodes.is_empty() {
+                serde_json::to_vec(&self.state.tokens)
+            } else {
+                serde_json::to_vec(&(&self.state.tokens, nodes))
+            },
             serde_json::to_vec(&(&keys, spec.as_ref().map(|spec| &spec.control_plane.bundle))),
         ];
         let digests = parts.map(|json| sha256_hex(&json.expect("it has text keys alone")));

@@ -2,7 +2,7 @@
 //! keys. The removal is persisted across restarts.
 //!
 //! ```text
-//! removed (KHA3021) ─ state/departed.json ─ stop components ─ remove VIP and gate ─ delete keys ─▶ complete
+//! removed (KHA3021) ─ state/departed.json ─ stop components ─ remove VIP and gate ─ delete keys ─ reset khanode ─▶ complete
 //!                     └ a restarted khad resumes here instead of starting as a member
 //! ```
 //!
@@ -99,6 +99,7 @@ async fn try_clean_up(agent: &Agent, removal: &RemovalRecord) -> Result<(), Agen
         // Delete the keys only once the record is saved, or the next start would try to load them.
         saved?;
         agent.store.forget_keys().await?;
+        crate::nodes::local::reset(&agent.config, removal.cluster_id()).await?;
     }
     Ok(())
 }

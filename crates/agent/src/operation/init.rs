@@ -11,7 +11,7 @@
 use khactl_errors::codes;
 use khactl_model::command::{Command, CreateCluster, INIT_ON_RECORD, OperationKind};
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
-use khactl_model::state::{ClusterState, OperationState};
+use khactl_model::state::{ClusterState, OperationState, RecordCommand};
 use khactl_plan::operation::API_AT_VIP;
 use khactl_proto::v1;
 use khactl_raft::Peer;
@@ -41,6 +41,8 @@ use crate::state::{features, manifests};
 const CONTEXT: &str = "initialize a cluster";
 /// A group of one elects itself within a second.
 pub(super) const LOG_TIMEOUT: Duration = Duration::from_secs(10);
+/// Keeps an entry well below Raft's size limit.
+const NODES_PER_ENTRY: usize = 1_000;
 
 /// Runs or resumes `init`.
 ///
@@ -191,9 +193,14 @@ pub(super) fn what_next(record: &MemberRecord, spec: &ValidSpec) -> String {
         Mode::Managed => "`(umask 077; khactl kubeconfig > admin.conf)`",
         Mode::External => "point clients at that address",
     };
+    let nodes = if spec.nodes.is_some() {
+        ", and nodes by adding `--role node`"
+    } else {
+        ""
+    };
     format!(
         "the API is available at {urls}. Next: {clients}; add hosts with `khactl token create \
-         --print-join-command`. A single host tolerates no failures; three hosts tolerate one"
+         --print-join-command`{nodes}. A single host tolerates no failures; three hosts tolerate one"
     )
 }
 
@@ -282,6 +289,9 @@ pub(super) async fn create_cluster(
         .as_ref()
         .map(|member| member.cluster.record.cluster_id.as_str());
     let tokens = std::mem::take(&mut seed.tokens);
+    let mut nodes: Vec<_> = std::mem::take(&mut seed.nodes).into_iter().collect();
+    // This host may be a former node.
+    nodes.retain(|(name, node)| *name != host_name && node.address != address);
     let sets = std::mem::take(&mut seed.manifests);
     let mut params = seed.params.clone();
     params.retain(|_, value| !value.is_empty());
@@ -338,6 +348,13 @@ pub(super) async fn create_cluster(
         }
         for (name, set) in &sets {
             manifests::store_sealed(&member.cluster, actor, name, set).await?;
+        }
+        for chunk in nodes.chunks(NODES_PER_ENTRY) {
+            let records = chunk.iter().cloned().collect();
+            member
+                .cluster
+                .propose(actor, RecordCommand::Restore { records }.into())
+                .await?;
         }
         if let Some(origin) = bootstrap.origin {
             member

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use super::follow::Follower;
 use super::progress::{Progress, StepDeadline};
-use super::remove::RemovalRequest;
+use super::remove::{RemovalRequest, node_object_note};
 use super::{LOG_TIMEOUT, applied};
 use crate::error::AgentError;
 use crate::lifecycle::membership;
@@ -40,6 +40,10 @@ pub(crate) async fn run(
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     progress.begin("check").await;
+    let note = agent
+        .member()
+        .map(|member| node_object_note(&member.cluster.state(), &member.cluster.record.host_name));
+    let note = note.unwrap_or_default();
     if agent.post_removal.known().is_none() {
         let member = agent.member().ok_or_else(|| {
             AgentError::new(
@@ -61,12 +65,12 @@ pub(crate) async fn run(
                 Follower::new(&member, &progress, operation, resumed)
                     .steps_from("check")
                     .await?;
-                return await_cleanup(agent, &progress).await;
+                return await_cleanup(agent, &progress, &note).await;
             }
         }
     }
     progress.finish("check").await;
-    await_cleanup(agent, &progress).await
+    await_cleanup(agent, &progress, &note).await
 }
 
 async fn begin(member: &Member, actor: &str, force: bool) -> Result<u64, AgentError> {
@@ -99,7 +103,11 @@ async fn begin(member: &Member, actor: &str, force: bool) -> Result<u64, AgentEr
 }
 
 /// Waits until all components have stopped and the cluster's keys are deleted.
-async fn await_cleanup(agent: &Agent, progress: &Progress<'_>) -> Result<(), AgentError> {
+async fn await_cleanup(
+    agent: &Agent,
+    progress: &Progress<'_>,
+    note: &str,
+) -> Result<(), AgentError> {
     progress.begin("keys").await;
     let mut deadline = StepDeadline::new("keys");
     while !agent.post_removal.is_complete() {
@@ -115,7 +123,7 @@ async fn await_cleanup(agent: &Agent, progress: &Progress<'_>) -> Result<(), Age
     progress
         .done(&format!(
             "{} has left cluster {}, and the cluster's keys are deleted from this host. Run `khactl reset` to remove the \
-             remaining data; the host can then join again",
+             remaining data; the host can then join again{note}",
             agent.config.host_name,
             cluster.as_ref().map_or("", RemovalRecord::cluster_name)
         ))

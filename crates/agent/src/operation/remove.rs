@@ -7,6 +7,8 @@
 //!
 //! This host only requests the removal and reports progress. The removal continues without it.
 
+mod node;
+
 use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::facts::HostReport;
@@ -66,6 +68,9 @@ pub(crate) async fn run(
         .await
         .map_err(|r| r.with_context(CONTEXT))?;
     let state = member.cluster.state();
+    if !state.hosts.contains_key(name) && state.nodes.records.contains_key(name) {
+        return node::run(&member, actor, request, &progress).await;
+    }
     let (operation, resumed) = if let Some(host) = state.hosts.get(name) {
         let removal = RemovalRequest {
             host_name: name.clone(),
@@ -93,8 +98,19 @@ pub(crate) async fn run(
     if let Some(warning) = count_warning(left).filter(|_| state.hosts.contains_key(name)) {
         progress.warn("record", &warning).await;
     }
-    progress.done(&summary(name, left)).await;
+    progress
+        .done(&(summary(name, left) + &node_object_note(&state, name)))
+        .await;
     Ok(())
+}
+
+/// A sentence to append, about what happens to a member's Node object. `before` is the state before the removal.
+pub(super) fn node_object_note(before: &ClusterState, name: &str) -> String {
+    if before.nodes.records.contains_key(name) {
+        ". The leader deletes its Node object".to_owned()
+    } else {
+        format!(". If it has a Node object, that remains until `kubectl delete node {name}`")
+    }
 }
 
 /// Validates and starts a removal. Runs on the leader only.

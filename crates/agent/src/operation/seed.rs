@@ -4,7 +4,7 @@ use khactl_model::carried_keys::InterruptedRotation;
 use khactl_model::command::{AddToken, SealedCa, SealedSecret};
 use khactl_model::manifests::ManifestSet;
 use khactl_model::spec::{FILE_SECRET, Mode, ValidSpec};
-use khactl_model::state::{Key, Origin};
+use khactl_model::state::{Key, NodeRecord, Origin};
 use khactl_pki::{Ca, CaName, SealingKey};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -33,6 +33,7 @@ pub(super) struct Seed {
     pub rotation: Option<InterruptedRotation>,
     pub origin: Option<Origin>,
     pub tokens: Vec<AddToken>,
+    pub nodes: BTreeMap<String, NodeRecord>,
     pub manifests: BTreeMap<String, ManifestSet>,
 }
 
@@ -48,6 +49,7 @@ impl Seed {
             rotation: None,
             origin: None,
             tokens: Vec::new(),
+            nodes: BTreeMap::new(),
             manifests: BTreeMap::new(),
         })
     }

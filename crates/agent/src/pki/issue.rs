@@ -4,8 +4,8 @@ use khactl_errors::{chain, codes};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Key, Role, SealedSecret};
 use khactl_pki::{
-    Ca, CaName, CertFacts, CertKind, CheckedRequest, Pin, PkiError, SealingKey, Serial, Subject,
-    profile, restored_name,
+    Ca, CaName, CertFacts, CertKind, CertProfile, CheckedRequest, Pin, PkiError, SealingKey,
+    Serial, Subject, profile, restored_name,
 };
 use khactl_proto::v1;
 use std::collections::BTreeSet;
@@ -229,6 +229,22 @@ pub(crate) async fn request_certificate(
         .map_err(|status| {
             AgentError::from_status(&format!("request the certificate `{cert_kind}`"), &status)
         })
+}
+
+/// Signs a certificate of a node. Only the request's public key is used.
+///
+/// # Errors
+/// The request is invalid, or signing fails.
+pub(crate) fn sign_for_node(
+    cluster: &Cluster,
+    profile: &CertProfile,
+    csr_pem: &str,
+) -> Result<String, AgentError> {
+    let to_error = |error: PkiError| pki_error("sign a node's certificate", &error);
+    let request = CheckedRequest::from_pem(csr_pem).map_err(to_error)?;
+    let ca = load_ca(&cluster.state(), &cluster.sealing(), profile.issuer)?;
+    ca.sign(&request, profile, now_s(), serial()?)
+        .map_err(to_error)
 }
 
 pub(super) fn load_ca(

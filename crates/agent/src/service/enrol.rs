@@ -3,7 +3,7 @@
 use khactl_errors::{chain, codes};
 use khactl_model::command::{AdmitHost, Command, OperationKind};
 use khactl_model::rehearsal::is_rehearsal;
-use khactl_model::state::{ClusterState, Key};
+use khactl_model::state::{ClusterState, Key, Role};
 use khactl_pki::JoinToken;
 use khactl_proto::v1::{self, enrol_client::EnrolClient, enrol_server::Enrol};
 use std::net::{IpAddr, SocketAddr};
@@ -56,7 +56,8 @@ impl EnrolService {
         // The token comes first: without it a caller learns nothing else.
         let state = self.member.cluster.state();
         let token_valid = state.tokens.get(&request.token_id).is_some_and(|token| {
-            JoinToken::verify_secret(&request.token_secret, &token.secret_hash)
+            token.role != Role::Node
+                && JoinToken::verify_secret(&request.token_secret, &token.secret_hash)
         });
         if !token_valid {
             return Err(AgentError::new(
@@ -193,6 +194,18 @@ impl EnrolService {
             bundle_arch: bundle::own_arch(&state).await,
             files_json: String::new(),
         })
+    }
+}
+
+/// A node's certificate opens only the node service.
+pub(crate) fn refuse_nodes(request: Request<()>) -> Result<Request<()>, Status> {
+    match net::identity(&request) {
+        node @ net::Identity::Node { .. } => Err(net::denied(
+            &node,
+            "a host that is not a node",
+            "run `khactl reset` first",
+        )),
+        _ => Ok(request),
     }
 }
 

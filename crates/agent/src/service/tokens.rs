@@ -2,7 +2,8 @@
 
 use khactl_errors::codes;
 use khactl_model::command::{AddToken, Command};
-use khactl_model::state::Role;
+use khactl_model::nodes::NODE_TOKEN_PREFIX;
+use khactl_model::state::{NODES_MAX, Role};
 use khactl_pki::JoinToken;
 use khactl_proto::v1;
 
@@ -17,8 +18,8 @@ pub(super) const CREATE: &str = "create a token";
 pub(super) const REVOKE: &str = "revoke a token";
 /// One week, to limit the exposure from a forgotten token.
 const TTL_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
-/// The maximum number of hosts that one token may admit.
-const USES_MAX: u32 = 16;
+/// The maximum number of members that one token may admit.
+const USES_MAX: usize = 16;
 
 pub(super) async fn create(
     member: &Member,
@@ -47,18 +48,28 @@ pub(super) async fn create(
             codes::TOKEN_ROLE_UNKNOWN,
             CREATE,
             format!("there is no role `{}`", request.role),
-            "use control-plane, witness or worker",
+            "use control-plane, witness, node or worker",
         ));
     };
-    if request.uses == 0 || request.uses > USES_MAX {
+    let (uses_max, prefix) = if role == Role::Node {
+        member.cluster.barrier().await?;
+        let spec = member.cluster.state().readable_spec();
+        if spec.is_none_or(|spec| spec.nodes.is_none()) {
+            return Err(crate::nodes::disabled(CREATE));
+        }
+        (NODES_MAX, NODE_TOKEN_PREFIX)
+    } else {
+        (USES_MAX, "")
+    };
+    let state = member.cluster.state();
+    if request.uses == 0 || request.uses as usize > uses_max {
         return Err(AgentError::new(
             codes::TOKEN_USES_INVALID,
             CREATE,
             format!("{} uses is out of range", request.uses),
-            format!("set `--uses` to between 1 and {USES_MAX}"),
+            format!("set `--uses` to between 1 and {uses_max}"),
         ));
     }
-    let state = member.cluster.state();
     let token = JoinToken::new(&issue::entropy()?, issue::agent_pin(&state)?);
     let expires_at_ms =
         time::wall_ms().saturating_add(i64::try_from(request.ttl_ms).unwrap_or(i64::MAX));
@@ -77,10 +88,11 @@ pub(super) async fn create(
         )
         .await
         .map_err(|r| r.with_context(CREATE))?;
+    let text = format!("{prefix}{}", token.text().as_str());
     Ok(v1::CreateTokenResponse {
         id: token.id().to_owned(),
-        token: token.text().to_string(),
-        join_command: join_command(&member.cluster.record, &token),
+        join_command: join_command(&member.cluster.record, &text),
+        token: text,
         warnings: Vec::new(),
         expires_at_ms,
     })
@@ -123,11 +135,8 @@ pub(super) async fn revoke(member: &Member, actor: &str, id: String) -> Result<(
     Ok(())
 }
 
-fn join_command(record: &MemberRecord, token: &JoinToken) -> String {
+fn join_command(record: &MemberRecord, token: &str) -> String {
     let agent = std::net::SocketAddr::new(record.address, khactl_model::AGENT_PORT);
     let quote = if agent.is_ipv6() { "'" } else { "" };
-    format!(
-        "khactl join {quote}{agent}{quote} --token {}",
-        token.text().as_str()
-    )
+    format!("khactl join {quote}{agent}{quote} --token {token}")
 }

@@ -47,6 +47,8 @@ pub enum TokenRole {
     ControlPlane,
     /// An agent and an etcd member, without an API server
     Witness,
+    /// A Kubernetes node whose kubelet and container runtime khactl runs; needs `spec.nodes`
+    Node,
     /// A Kubernetes node that runs `kubeadm join`; the token is reusable until it expires
     Worker,
 }
@@ -57,6 +59,7 @@ impl TokenRole {
         match self {
             Self::ControlPlane => "control-plane",
             Self::Witness => "witness",
+            Self::Node => "node",
             Self::Worker => "worker",
         }
     }

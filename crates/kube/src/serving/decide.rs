@@ -1,5 +1,6 @@
 //! Whether a kubelet may have the certificate that it asks for.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use base64::Engine as _;
@@ -21,6 +22,8 @@ pub struct Reserved {
     api: Vec<San>,
     extra_sans: Vec<San>,
     hosts: Vec<(String, IpAddr)>,
+    /// The recorded names and addresses of the nodes that khactl runs.
+    nodes: BTreeMap<String, IpAddr>,
     services: [Cidrs; 2],
     domain: String,
 }
@@ -44,9 +47,29 @@ impl Reserved {
                 .values()
                 .map(|host| (host.name.clone(), host.address))
                 .collect(),
+            nodes: state
+                .nodes
+                .records
+                .iter()
+                .map(|(name, node)| (name.clone(), node.address))
+                .collect(),
             services: [spec.network.service_cidr, spec.effective_service_cidr()],
             domain: spec.network.cluster_domain.clone(),
         }
+    }
+
+    /// Why the nodes' records rule out the name or address. They have no address of the other IP family.
+    fn contradicts(&self, san: &San, node: &str) -> Option<String> {
+        let owner = self.nodes.iter().find(|(name, address)| match san {
+            San::Dns(asked) => asked == *name,
+            San::Ip(asked) => asked == *address,
+        });
+        if let Some((owner, _)) = owner {
+            return (owner != node).then(|| format!("belongs to the node {owner}"));
+        }
+        let own = self.nodes.get(node)?;
+        let other_family = matches!(san, San::Ip(asked) if asked.is_ipv4() != own.is_ipv4());
+        (!other_family).then(|| "is not the name or address that the node joined with".to_owned())
     }
 
     /// Why that Node may never have the name or address.
@@ -174,7 +197,10 @@ pub(super) fn validate_identity(
         let text = asked.to_string();
         let san = canonical(&text);
         let shown = text.escape_debug();
-        if let Some(why) = reserved.forbids(&san, name) {
+        if let Some(why) = reserved
+            .forbids(&san, name)
+            .or_else(|| reserved.contradicts(&san, name))
+        {
             return Err(format!("{shown} {why}"));
         }
         if !claims(node, &san) {
@@ -182,6 +208,10 @@ pub(super) fn validate_identity(
         }
         // Another Node's claim is ignored if the cluster state or this Node's name proves ownership.
         let proven = (matches!(san, San::Dns(_)) && san == canonical(name))
+            || reserved
+                .nodes
+                .get(name)
+                .is_some_and(|address| san == San::Ip(*address))
             || host.is_some_and(|(_, address)| san == San::Ip(*address));
         let rival = nodes
             .iter()

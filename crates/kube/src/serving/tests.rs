@@ -1,6 +1,6 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use khactl_model::state::SpecRevision;
+use khactl_model::state::{NodeRecord, SpecRevision};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 
 use super::decide::validate;
@@ -22,6 +22,14 @@ fn reserved() -> Reserved {
         actor: String::new(),
         at_ms: 0,
     });
+    let record = NodeRecord {
+        address: [10, 0, 0, 71].into(),
+        key_pin: String::new(),
+        pod_cidrs: Vec::new(),
+        admitted_at_ms: 0,
+        stopping: false,
+    };
+    state.nodes.records.insert("n71".to_owned(), record);
     Reserved::new(&spec, &state)
 }
 
@@ -58,6 +66,19 @@ fn claim(name: &str, sans: &[&str]) -> Result<(), String> {
         node("w2", &["10.0.0.22", "w2.example.org"], "True"),
     ];
     validate(&request_with(name, sans, |_| {}), &nodes, &reserved())
+}
+
+#[test]
+fn a_recorded_node_gets_only_its_recorded_name_and_address() {
+    assert_eq!(claim("n71", &["n71", "10.0.0.71", "fd00::71"]), Ok(()));
+    for (name, san, why) in [
+        ("n71", "10.0.0.72", "joined with"),
+        ("n71", "db.example.org", "joined with"),
+        ("w1", "10.0.0.71", "the node n71"),
+        ("w1", "N71", "the node n71"),
+    ] {
+        assert!(claim(name, &[san]).unwrap_err().contains(why), "{san}");
+    }
 }
 
 #[test]

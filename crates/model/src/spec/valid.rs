@@ -122,6 +122,7 @@ impl ValidSpec {
             port: None,
         });
         spec.backup = None;
+        spec.nodes = None;
         spec.alerts = super::AlertsSpec::default();
         self
     }

@@ -16,6 +16,7 @@ use super::{Run, StepDef, TURN, Table, advance, halt};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
 use crate::effect::Effect;
+use crate::nodes::rotation_blocker;
 
 /// The pause before the switch.
 pub const CONFIRM_SWITCH: &str = "confirm-switch";
@@ -136,11 +137,11 @@ pub fn instructions(keys: &[Key], step: &str) -> String {
     let mut parts = Vec::new();
     if step == CONFIRM_SWITCH {
         parts.push(
-            "both Kubernetes CAs are trusted. Give every kubelet and kubeconfig the new CA bundle, and restart the Pods that use the API",
+            "both Kubernetes CAs are trusted. Give the new CA bundle to every kubeconfig and every kubelet that khactl does not run, and restart the Pods that use the API",
         );
     } else {
         parts.extend(keys.contains(&Key::Kubernetes).then_some(
-            "the new Kubernetes CA signs. Renew the certificates of every kubelet and kubeconfig, because the old ones stop working",
+            "the new Kubernetes CA signs. Renew the certificates of every kubeconfig and every kubelet that khactl does not run, because the old ones stop working",
         ));
         parts.extend(keys.contains(&Key::ServiceAccount).then_some(
             "the new service account key signs. Wait an hour until Pods have refreshed their tokens, or restart them, and replace other tokens",
@@ -205,7 +206,21 @@ fn drain_next(cx: &ClusterCx<'_>, phase: &Phase<'_>) -> Step {
 /// A component that is ready after its turn runs with the keys of this phase.
 fn ready(cx: &ClusterCx<'_>, phase: &Phase<'_>) -> Step {
     let cause = unready(cx).or_else(|| rolling::imminent_restart(cx));
-    Step::wait_for(cause.filter(|_| !phase.components().is_empty()))
+    let cause = cause.filter(|_| !phase.components().is_empty());
+    Step::wait_for(cause.or_else(|| outdated_node(cx, phase)))
+}
+
+/// Nodes come after the restarts, because the controller manager signs their serving certificates. An abort does not wait for them:
+/// it keeps the CA that they have always trusted.
+fn outdated_node(cx: &ClusterCx<'_>, phase: &Phase<'_>) -> Option<String> {
+    let concerns_nodes = phase
+        .keys
+        .iter()
+        .any(|key| matches!(key, Key::Agents | Key::Kubernetes));
+    if !concerns_nodes || phase.name == DISCARD {
+        return None;
+    }
+    rotation_blocker(cx.state, cx.nodes, cx.now_ms)
 }
 
 fn begin_task_or_pause(phase: &Phase<'_>) -> Step {

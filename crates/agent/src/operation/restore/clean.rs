@@ -8,7 +8,7 @@ use khactl_model::command::{AddToken, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::rehearsal::{self, LIMITS};
 use khactl_model::spec::{ClusterSpec, Mode, TargetSpec, ValidSpec};
-use khactl_model::state::{ClusterState, Key, Origin, PENDING_READ_KEYS, READ_KEYS};
+use khactl_model::state::{ClusterState, Key, Origin, PENDING_READ_KEYS, READ_KEYS, Role};
 use khactl_plan::maintenance::backup::reused_address;
 use khactl_plan::maintenance::keys::requested;
 use khactl_plan::spec::{encryption, spec_files};
@@ -187,6 +187,13 @@ async fn create(
             .retain(|name, _| !name.starts_with(&credentials));
         seed.add_secret(rehearsal::MARKER, "", b"yes")?;
     }
+    if spec.nodes.is_none() {
+        seed.nodes.clear();
+        seed.tokens.retain(|token| token.role != Role::Node);
+    }
+    if let Some(warning) = node_warning(&backup.state, &spec).filter(|_| !rehearsal) {
+        progress.warn(VERIFY, &warning).await;
+    }
     for warning in interrupted(&backup.state, &spec, seed.rotation.as_ref()) {
         progress.warn(VERIFY, &warning).await;
     }
@@ -225,6 +232,26 @@ fn consequences(verified: &Verified, spec: &ValidSpec, rehearsal: bool) -> Strin
          `--rehearsal`",
         hosts.join(", ")
     )
+}
+
+/// What the restore does not take over of the backup's nodes.
+fn node_warning(backup: &ClusterState, spec: &ValidSpec) -> Option<String> {
+    if spec.nodes.is_none() && !backup.nodes.records.is_empty() {
+        return Some(
+            "the spec has no `nodes` section, so the restored cluster refuses the backup's nodes"
+                .to_owned(),
+        );
+    }
+    let members = backup.hosts.keys().map(String::as_str);
+    let former: Vec<_> = members
+        .filter(|name| khactl_plan::nodes::has_kubelet(spec, backup, name))
+        .collect();
+    (!former.is_empty()).then(|| {
+        format!(
+            "the Node objects of the former members ({}) remain: run `kubectl delete node` for each name that you do not use again",
+            former.join(", ")
+        )
+    })
 }
 
 /// Warnings about the operations that were in progress when the backup was taken.
@@ -390,6 +417,7 @@ fn seed(
             former_hosts,
         }),
         tokens: tokens.collect(),
+        nodes: state.restorable_nodes(),
         manifests: state.manifests.sets.clone(),
     };
     let dropped = [READ_KEYS, PENDING_READ_KEYS, rehearsal::MARKER];

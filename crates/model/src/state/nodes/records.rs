@@ -93,6 +93,13 @@ impl ClusterState {
             .filter(|node| node.key_pin == key_pin)
     }
 
+    /// The records that a restore on a clean host takes over. Members are replaced, so theirs are left out.
+    pub fn restorable_nodes(&self) -> BTreeMap<String, NodeRecord> {
+        let mut records = self.nodes.records.clone();
+        records.retain(|name, _| !self.hosts.contains_key(name));
+        records
+    }
+
     pub(super) fn change_node_record(
         &mut self,
         command: &RecordCommand,

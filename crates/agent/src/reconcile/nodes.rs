@@ -1,0 +1,136 @@
+//! The loops for nodes. The leader publishes their desired state and follows their Node objects; every member attaches its own
+//! node agent.
+
+mod attach;
+mod objects;
+
+use khactl_model::nodes::NodeFacts;
+use khactl_model::state::RecordCommand;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::bundle;
+use crate::nodes::hub::{Hub, Snapshot};
+use crate::state::agent::Agent;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::member::Member;
+use crate::time;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Changes that follow each other within this time are handled together.
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the node bundle's manifest is read again.
+const BUNDLE_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) fn spawn(agent: &Agent, member: &Arc<Member>, hub: &Arc<Hub>) {
+    let (member, hub, stopping) = (Arc::clone(member), Arc::clone(hub), agent.tasks.stopping());
+    agent.tasks.spawn("nodes", async move {
+        tokio::select! {
+            () = Box::pin(follow_leadership(&member, &hub)) => {}
+            () = Box::pin(attach::run(&member)) => {}
+            () = stopping => {}
+        }
+        hub.publish(None);
+    });
+}
+
+async fn follow_leadership(member: &Member, hub: &Hub) {
+    let term = || {
+        let raft = member.cluster.raft_view();
+        (raft.leading && member.cluster.state().runs_etcd()).then_some(raft.term)
+    };
+    loop {
+        time::pause(POLL_INTERVAL).await;
+        let Some(led) = term() else { continue };
+        // An outdated state could tell a node to stop or to reboot.
+        if member.cluster.barrier_once().await.is_err() {
+            continue;
+        }
+        member.nodes.send_replace(NodeFacts {
+            since_ms: time::boot_ms(),
+            ..NodeFacts::default()
+        });
+        let deposed = async {
+            while term() == Some(led) {
+                time::pause(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = deposed => {}
+            () = publish(member, hub) => {}
+            () = follow_facts(member) => {}
+            () = Box::pin(objects::run(member)) => {}
+        }
+        hub.publish(None);
+        member.nodes.send_replace(NodeFacts::default());
+    }
+}
+
+async fn publish(member: &Member, hub: &Hub) {
+    let (mut current, mut applied) = (CurrentSpec::default(), member.cluster.raft.applied());
+    loop {
+        applied.mark_unchanged();
+        let state = member.cluster.state();
+        let (mut config, mut snapshot) = (None, None);
+        if let Some(spec) = current.active(&state)
+            && let Some(nodes) = &spec.nodes
+        {
+            let found = bundle::nodes::digest(&nodes.bundle).await;
+            config = found.map(|(digest, _)| khactl_plan::nodes::config(&spec, &digest));
+            snapshot = Some(Snapshot::new(&spec, &state, config.clone()));
+        }
+        let newest = member.cluster.state();
+        member.nodes.send_if_modified(|facts| {
+            facts
+                .reports
+                .retain(|name, _| newest.nodes.records.contains_key(name));
+            std::mem::replace(&mut facts.config, config) != facts.config
+        });
+        hub.publish(snapshot);
+        // Applying an entry copies the state while another reference to it exists.
+        drop((state, newest));
+        time::pause(BATCH_INTERVAL).await;
+        let _ = tokio::time::timeout(BUNDLE_INTERVAL, applied.changed()).await;
+    }
+}
+
+/// Wakes the leader's loop at a bounded rate, and completes the removal of the nodes that have stopped.
+async fn follow_facts(member: &Member) {
+    let mut facts = member.nodes.subscribe();
+    while facts.changed().await.is_ok() {
+        member.wakeups.leader.notify_one();
+        for name in stopped(member) {
+            propose(member, RecordCommand::Remove { name }).await;
+        }
+        time::pause(BATCH_INTERVAL).await;
+    }
+}
+
+fn stopped(member: &Member) -> Vec<String> {
+    let (state, facts) = (member.cluster.state(), member.nodes.borrow());
+    let records = state.nodes.records.iter();
+    records
+        .filter(|(name, node)| {
+            node.stopping
+                && facts
+                    .reports
+                    .get(*name)
+                    .is_some_and(|(report, _)| report.stopped)
+        })
+        .map(|(name, _)| name.clone())
+        .collect()
+}
+
+async fn propose(member: &Member, command: RecordCommand) {
+    if let Err(error) = member
+        .cluster
+        .propose_here(&actor(member), command.into())
+        .await
+    {
+        tracing::info!(refused = %error, "a node's record was not changed");
+    }
+}
+
+fn actor(member: &Member) -> String {
+    format!("host:{}", member.cluster.record.host_name)
+}

@@ -1,0 +1,137 @@
+//! Lists the Node objects on the leader, records their pod ranges, labels and taints them, and deletes those of removed hosts.
+
+use khactl_kube::managed_node::{ManagedNode, Marks};
+use khactl_kube::{Api, ApiError};
+use khactl_model::nodes::NodeObject;
+use khactl_model::spec::ClusterSpec;
+use khactl_model::state::{ClusterState, RecordCommand};
+use khactl_plan::nodes::{has_kubelet, labels, needs_fresh_objects, pod_range_changes, taints};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{POLL_INTERVAL, propose};
+use crate::pki::api_client::api;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::member::Member;
+use crate::time;
+
+/// The objects count as unknown once the API has not answered for this long.
+const UNKNOWN_AFTER_MS: u64 = 30_000;
+/// Writes that take longer continue in the next pass, so that the list stays fresh.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(super) async fn run(member: &Member) {
+    let (mut current, mut removable) = (CurrentSpec::default(), BTreeSet::new());
+    let (mut revision, mut count, mut tried_ms) = (None, 0, 0);
+    let (mut pending, mut failing_since_ms) = (false, None);
+    loop {
+        time::pause(POLL_INTERVAL).await;
+        let (state, now_ms) = (member.cluster.state(), time::boot_ms());
+        let Some(spec) = current.active(&state).filter(|_| state.feature_level >= 2) else {
+            continue;
+        };
+        let newest = state.specs.last().map(|stored| stored.revision);
+        if revision != newest {
+            (revision, pending) = (newest, true);
+            removable.extend(marks_of_all_revisions(&state));
+        }
+        let is_urgent =
+            pending || needs_fresh_objects(&spec, &state, &member.nodes.borrow(), now_ms);
+        drop(state);
+        if !is_urgent && spec.nodes.is_none() {
+            publish(member, None);
+            continue;
+        }
+        // A list costs more in a large cluster.
+        let interval_ms = (900 + 10 * count) * if is_urgent { 1 } else { 10 };
+        if now_ms < tried_ms + interval_ms {
+            continue;
+        }
+        (tried_ms, pending) = (now_ms, true);
+        let Ok(api) = api(member).await else { continue };
+        let Ok(nodes) = ManagedNode::list(&api).await else {
+            if now_ms >= *failing_since_ms.get_or_insert(now_ms) + UNKNOWN_AFTER_MS {
+                publish(member, None);
+            }
+            continue;
+        };
+        (count, failing_since_ms) = (nodes.len() as u64, None);
+        let changed = update_records(member, &spec, &nodes).await;
+        let writes = update_objects(member, &api, &spec, &nodes, &removable);
+        pending = !tokio::time::timeout(WRITE_TIMEOUT, writes)
+            .await
+            .unwrap_or(false)
+            || changed;
+    }
+}
+
+fn publish(member: &Member, objects: Option<BTreeMap<String, NodeObject>>) {
+    member
+        .nodes
+        .send_if_modified(|facts| std::mem::replace(&mut facts.objects, objects) != facts.objects);
+}
+
+fn marks(spec: &ClusterSpec, is_member: bool) -> Marks {
+    Marks {
+        labels: labels(spec, is_member),
+        taints: taints(spec, is_member),
+    }
+}
+
+fn marks_of_all_revisions(state: &ClusterState) -> Vec<String> {
+    let specs = state
+        .specs
+        .iter()
+        .filter_map(|stored| ClusterSpec::parse_stored(&stored.yaml).ok());
+    specs.flat_map(|spec| marks(&spec, true).ids()).collect()
+}
+
+/// Returns whether there was anything to change.
+async fn update_records(member: &Member, spec: &ClusterSpec, nodes: &[ManagedNode]) -> bool {
+    let objects: BTreeMap<_, _> = nodes
+        .iter()
+        .map(|node| (node.name().to_owned(), node.facts()))
+        .collect();
+    let state = member.cluster.state();
+    let mut commands = pod_range_changes(spec, &state, &objects);
+    for name in &state.nodes.removed {
+        if !objects.contains_key(name) {
+            commands.push(RecordCommand::ObjectDeleted { name: name.clone() });
+        }
+    }
+    let changed = !commands.is_empty();
+    for command in commands {
+        propose(member, command).await;
+    }
+    // After the proposals, so that the status never shows a new range as unrecorded.
+    publish(member, Some(objects));
+    changed
+}
+
+/// Returns whether every write succeeded.
+async fn update_objects(
+    member: &Member,
+    api: &Api,
+    spec: &ClusterSpec,
+    nodes: &[ManagedNode],
+    removable: &BTreeSet<String>,
+) -> bool {
+    let mut complete = true;
+    for node in nodes {
+        let (state, name) = (member.cluster.state(), node.name());
+        let outcome: Result<(), ApiError> = if state.nodes.removed.contains(name) {
+            node.delete(api).await
+        } else if has_kubelet(spec, &state, name) {
+            let wanted = marks(spec, state.hosts.contains_key(name));
+            node.mark(api, &state.nodes.records[name].key_pin, &wanted, removable)
+                .await
+        } else {
+            continue;
+        };
+        if let Err(error) = outcome {
+            tracing::debug!(node = name, status = ?error.code(), "a Node was not updated");
+            complete = false;
+        }
+    }
+    complete
+}

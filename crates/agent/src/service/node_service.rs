@@ -1,0 +1,254 @@
+//! The service for node agents. A node is identified by its recorded name and key, which every call checks.
+
+mod admission;
+mod at_vip;
+
+use khactl_errors::codes;
+use khactl_model::nodes::NodeReport;
+use khactl_model::spec::ValidSpec;
+use khactl_pki::{kubelet_profile, node_agent_profile};
+use khactl_plan::nodes::{has_kubelet, sanitize};
+use khactl_proto::v1;
+use khactl_proto::v1::node_service_server::{NodeService, NodeServiceServer};
+use rustix::process::{Resource, getrlimit, setrlimit};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::Semaphore;
+use tonic::service::interceptor::InterceptedService;
+use tonic::service::{Interceptor, Routes};
+use tonic::{Code, Request, Response, Status};
+
+use super::bundle::{NodeChunks, describe_for_node, pull_for_node};
+use crate::error::AgentError;
+use crate::net::{self, Identity, LiveCertificate};
+use crate::nodes::{self, hub::Hub};
+use crate::pki::issue;
+use crate::state::agent::Agent;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::member::Member;
+use crate::time;
+
+const CONTEXT: &str = "serve a node";
+/// A request holds a report or a certificate request.
+const REQUEST_BYTES_MAX: usize = 64 * 1024;
+/// Each call that signs first reads through the quorum, and some need no certificate.
+const SIGNING_CALLS_MAX: usize = 16;
+const OPEN_FILES: u64 = 32_768;
+
+/// Starts the loops for nodes and the listeners at the VIPs. Returns the service for the host's own address.
+pub(crate) fn start(
+    agent: &Agent,
+    member: &Arc<Member>,
+    live: Arc<LiveCertificate>,
+) -> InterceptedService<NodeServiceServer<Service>, Guard> {
+    raise_file_limit();
+    let hub = Arc::new(Hub::default());
+    crate::reconcile::nodes::spawn(agent, member, &hub);
+    let server = NodeServiceServer::new(Service {
+        member: Arc::clone(member),
+        hub,
+        spec: Mutex::default(),
+        signing: Semaphore::new(SIGNING_CALLS_MAX),
+    });
+    let guarded = InterceptedService::new(
+        server.max_decoding_message_size(REQUEST_BYTES_MAX),
+        Guard(Arc::clone(member)),
+    );
+    at_vip::spawn(agent, &member.cluster, live, Routes::new(guarded.clone()));
+    guarded
+}
+
+/// Every node keeps a connection to the leader.
+fn raise_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    let wanted = limit.maximum.unwrap_or(OPEN_FILES).min(OPEN_FILES);
+    limit.current = limit.current.map(|current| current.max(wanted));
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "the limit of open files was not raised");
+    }
+}
+
+/// Refuses every certificate but that of a recorded node, before the message is read.
+#[derive(Clone)]
+pub(crate) struct Guard(Arc<Member>);
+
+impl Interceptor for Guard {
+    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
+        if net::identity(&request) != Identity::None {
+            require_node(&self.0, &request)?;
+        }
+        Ok(request)
+    }
+}
+
+/// The caller's name and key pin.
+fn require_node<T>(member: &Member, request: &Request<T>) -> Result<(String, String), Status> {
+    let caller = net::caller(request);
+    let (Identity::Node { name }, Some(key_pin)) = (&caller.identity, caller.key_pin) else {
+        return Err(net::denied(
+            &caller.identity,
+            "a node's certificate",
+            "only node agents can make this call",
+        ));
+    };
+    require_record(member, name, &key_pin)?;
+    Ok((name.clone(), key_pin))
+}
+
+fn require_record(member: &Member, name: &str, key_pin: &str) -> Result<(), AgentError> {
+    if !member.cluster.confirmed.load(Ordering::Acquire) || member.membership.removed().is_some() {
+        return Err(nodes::unavailable(
+            CONTEXT,
+            "this host does not have the cluster's current state",
+        ));
+    }
+    if member
+        .cluster
+        .state()
+        .node_with_key(name, key_pin)
+        .is_some()
+    {
+        return Ok(());
+    }
+    Err(AgentError {
+        kind: Code::PermissionDenied,
+        ..AgentError::new(
+            codes::NODE_SERVICE_UNKNOWN_NODE,
+            CONTEXT,
+            "the cluster has no node with this name and key",
+            "run `khactl join` on the node with a new token, or `khactl reset` if it was removed",
+        )
+    })
+}
+
+pub(crate) struct Service {
+    member: Arc<Member>,
+    hub: Arc<Hub>,
+    spec: Mutex<CurrentSpec>,
+    signing: Semaphore,
+}
+
+impl Service {
+    fn spec(&self) -> Result<Arc<ValidSpec>, AgentError> {
+        let mut current = self.spec.lock().unwrap_or_else(PoisonError::into_inner);
+        current
+            .active(&self.member.cluster.state())
+            .ok_or_else(|| issue::missing_from_state("spec"))
+    }
+
+    fn store_report(&self, name: &str, json: &[u8]) -> Result<(), Status> {
+        let mut report: NodeReport = serde_json::from_slice(json)
+            .map_err(|_| Status::invalid_argument("the report cannot be parsed"))?;
+        sanitize(name, &mut report);
+        self.member.nodes.send_if_modified(|facts| {
+            let now_ms = time::boot_ms();
+            let changed = facts.report(name, now_ms) != Some(&report);
+            facts.reports.insert(name.to_owned(), (report, now_ms));
+            changed
+        });
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl NodeService for Service {
+    async fn enrol(
+        &self,
+        request: Request<v1::EnrolNodeRequest>,
+    ) -> Result<Response<v1::NodeIdentity>, Status> {
+        let _permit = self.signing.acquire().await;
+        self.member.cluster.barrier().await?;
+        let spec = self.spec()?;
+        Ok(Response::new(
+            admission::admit(&self.member, &spec, request.get_ref()).await?,
+        ))
+    }
+
+    async fn renew(
+        &self,
+        request: Request<v1::RenewNodeRequest>,
+    ) -> Result<Response<v1::NodeIdentity>, Status> {
+        let v1::RenewNodeRequest { name, csr_pem } = request.into_inner();
+        let _permit = self.signing.acquire().await;
+        let key_pin = issue::key_pin(&csr_pem)?;
+        self.member.cluster.barrier().await?;
+        require_record(&self.member, &name, &key_pin)?;
+        Ok(Response::new(v1::NodeIdentity {
+            certificate_pem: issue::sign_for_node(
+                &self.member.cluster,
+                &node_agent_profile(&name),
+                &csr_pem,
+            )?,
+            ..Default::default()
+        }))
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<v1::NodeSyncRequest>,
+    ) -> Result<Response<v1::NodeSyncResponse>, Status> {
+        let node = require_node(&self.member, &request)?;
+        let mut known = request.into_inner();
+        if self.hub.is_open() {
+            self.store_report(&node.0, &std::mem::take(&mut known.report_json))?;
+            let check = || require_record(&self.member, &node.0, &node.1);
+            let response = self.hub.hold(&node, &known, || check().is_ok()).await;
+            check()?;
+            if let Some(response) = response {
+                return Ok(Response::new(response));
+            }
+        }
+        let leader = self.member.cluster.leader_address();
+        let leader = leader.ok_or_else(|| nodes::unavailable(CONTEXT, "no leader is ready"))?;
+        Ok(Response::new(v1::NodeSyncResponse {
+            leader: leader.to_string(),
+            ..Default::default()
+        }))
+    }
+
+    async fn sign_kubelet(
+        &self,
+        request: Request<v1::SignKubeletRequest>,
+    ) -> Result<Response<v1::SignKubeletResponse>, Status> {
+        let (name, key_pin) = require_node(&self.member, &request)?;
+        let (cluster, _permit) = (&self.member.cluster, self.signing.acquire().await);
+        // A partitioned member may have missed the node's removal, or a switch of the CA.
+        cluster.barrier().await?;
+        require_record(&self.member, &name, &key_pin)?;
+        let spec = self.spec()?;
+        if !has_kubelet(&spec, &cluster.state(), &name) {
+            let (cause, advice) = (
+                "the host runs no kubelet",
+                "set spec.nodes.controlPlane to tainted or schedulable",
+            );
+            return Err(
+                AgentError::new(codes::CERTIFICATE_NOT_ALLOWED, CONTEXT, cause, advice).into(),
+            );
+        }
+        let certificate_pem =
+            issue::sign_for_node(cluster, &kubelet_profile(&name), &request.get_ref().csr_pem)?;
+        Ok(Response::new(v1::SignKubeletResponse { certificate_pem }))
+    }
+
+    async fn describe_bundle(
+        &self,
+        request: Request<v1::DescribeNodeBundleRequest>,
+    ) -> Result<Response<v1::DescribeBundleResponse>, Status> {
+        require_node(&self.member, &request)?;
+        describe_for_node(&self.member, &request.get_ref().digest)
+            .await
+            .map(Response::new)
+    }
+
+    type PullBundleStream = NodeChunks;
+
+    async fn pull_bundle(
+        &self,
+        request: Request<v1::PullProgramRequest>,
+    ) -> Result<Response<NodeChunks>, Status> {
+        require_node(&self.member, &request)?;
+        pull_for_node(&self.member, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+}

@@ -1,0 +1,159 @@
+//! Admits a node that has a token.
+
+use khactl_errors::codes;
+use khactl_kube::managed_node::ManagedNode;
+use khactl_model::spec::ClusterSpec;
+use khactl_model::state::{ClusterState, RecordCommand, Role};
+use khactl_pki::{JoinToken, node_agent_profile};
+use khactl_plan::nodes::{Assignment, Common, address_fault, config};
+use khactl_proto::v1;
+use std::net::IpAddr;
+
+use crate::bundle;
+use crate::config::is_dns_label;
+use crate::error::AgentError;
+use crate::nodes;
+use crate::pki::api_client::api;
+use crate::pki::issue;
+use crate::state::member::Member;
+use crate::time;
+
+const CONTEXT: &str = "admit a node";
+
+pub(super) async fn admit(
+    member: &Member,
+    spec: &ClusterSpec,
+    request: &v1::EnrolNodeRequest,
+) -> Result<v1::NodeIdentity, AgentError> {
+    let (cluster, name) = (&member.cluster, &request.name);
+    let state = cluster.state();
+    // The token comes first: without it a caller learns nothing else.
+    let token = state
+        .tokens
+        .get(&request.token_id)
+        .filter(|token| {
+            token.role == Role::Node
+                && JoinToken::verify_secret(&request.token_secret, &token.secret_hash)
+        })
+        .ok_or_else(|| {
+            AgentError::new(
+                codes::TOKEN_UNKNOWN,
+                CONTEXT,
+                "the token is not a node token of this cluster",
+                "create a new token on a member with `khactl token create --role node`",
+            )
+        })?;
+    let address = validate(spec, &state, request)?;
+    let key_pin = issue::key_pin(&request.csr_pem)?;
+    let is_new = state
+        .check_node_admission(&token.id, name, address, &key_pin, time::wall_ms())
+        .map_err(|r| AgentError::new(r.code, CONTEXT, r.wrong, r.advice))?;
+    let digest = bundle_digest(spec, &request.arch).await?;
+    if token.host_name.is_none()
+        && !state.nodes.records.contains_key(name)
+        && !state.nodes.removed.contains(name)
+    {
+        refuse_foreign_node(member, name, &key_pin).await?;
+    }
+    let mut certificate_pem = String::new();
+    if !request.dry_run {
+        if is_new {
+            let command = RecordCommand::Admit {
+                token_id: token.id.clone(),
+                name: name.clone(),
+                address,
+                key_pin,
+            };
+            let admitted = cluster
+                .propose(&format!("node:{name}"), command.into())
+                .await;
+            admitted.map_err(|error| error.with_context(CONTEXT))?;
+            // The node's next call may come to this member.
+            cluster.barrier().await?;
+        }
+        certificate_pem =
+            issue::sign_for_node(cluster, &node_agent_profile(name), &request.csr_pem)?;
+    }
+    let state = cluster.state();
+    let common = Common::new(spec, &state, Some(config(spec, &digest)));
+    let desired_json = nodes::json(&common.desired(&Assignment::new(spec, &state, name, address)));
+    Ok(v1::NodeIdentity {
+        certificate_pem,
+        desired_json,
+    })
+}
+
+fn validate(
+    spec: &ClusterSpec,
+    state: &ClusterState,
+    request: &v1::EnrolNodeRequest,
+) -> Result<IpAddr, AgentError> {
+    if !is_dns_label(&request.name) {
+        return Err(AgentError::new(
+            codes::HOST_NAME_INVALID,
+            CONTEXT,
+            "the node's name is not a DNS label",
+            "set hostName in its /etc/khactl/khad.yaml, using lowercase letters, digits and hyphens",
+        ));
+    }
+    let invalid = |fault: &str| {
+        AgentError::new(
+            codes::JOIN_ADDRESS_INVALID,
+            CONTEXT,
+            format!("`{}` {fault}", request.address),
+            "set advertiseAddress to another address of the node in its /etc/khactl/khad.yaml",
+        )
+    };
+    let address: IpAddr = request
+        .address
+        .parse()
+        .map_err(|_| invalid("is not an IP address"))?;
+    address_fault(spec, state, address).map_or(Ok(address), |fault| Err(invalid(fault)))
+}
+
+async fn bundle_digest(spec: &ClusterSpec, arch: &str) -> Result<String, AgentError> {
+    let directory = &spec
+        .nodes
+        .as_ref()
+        .ok_or_else(|| nodes::disabled(CONTEXT))?
+        .bundle;
+    let Some((digest, manifest)) = bundle::nodes::digest(directory).await else {
+        return Err(nodes::unavailable(
+            CONTEXT,
+            &format!("the node bundle {directory} is not on this member yet"),
+        ));
+    };
+    if manifest.arch == arch {
+        return Ok(digest);
+    }
+    Err(AgentError::new(
+        codes::BUNDLE_WRONG_ARCHITECTURE,
+        CONTEXT,
+        format!(
+            "the node bundle is for {}, but the node is {arch}",
+            manifest.arch
+        ),
+        "use a machine of the bundle's architecture",
+    ))
+}
+
+/// A kubelet's certificate for the name of an existing Node would read the Secrets of that Node's Pods.
+async fn refuse_foreign_node(member: &Member, name: &str, key_pin: &str) -> Result<(), AgentError> {
+    let api = api(member).await?;
+    match ManagedNode::find(&api, name).await {
+        Ok(Some(node)) if node.key_pin() != key_pin => Err(AgentError::new(
+            codes::HOST_NAME_TAKEN,
+            CONTEXT,
+            format!("the cluster already has a Node named {name}"),
+            format!(
+                "set another hostName in the node's /etc/khactl/khad.yaml; if that Node is this machine, use a token from \
+                 `khactl token create --role node --host {name}`"
+            ),
+        )),
+        Ok(_) => Ok(()),
+        Err(_) => Err(nodes::unavailable(
+            CONTEXT,
+            "the Kubernetes API does not answer, so the node's name cannot be checked",
+        )),
+    }
+}

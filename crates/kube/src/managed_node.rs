@@ -1,0 +1,264 @@
+//! Reads, labels, taints and deletes the Node objects of the hosts that khactl runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use http::Method;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use khactl_model::nodes::NodeObject;
+use khactl_model::spec::split_taint;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use crate::api::escape;
+use crate::node::{Condition, unix_seconds};
+use crate::{Api, ApiError};
+
+/// The pin of the node agent's key.
+const KEY: &str = "khactl.io/key";
+/// The labels and taints that khactl has set; see [`Marks::ids`].
+const MANAGED: &str = "khactl.io/managed";
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct ManagedNode {
+    metadata: Metadata,
+    spec: Spec,
+    status: Status,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    name: String,
+    uid: String,
+    resource_version: String,
+    creation_timestamp: Option<Time>,
+    labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Spec {
+    /// With all their fields, because a patch replaces the list.
+    taints: Vec<Value>,
+    unschedulable: bool,
+    #[serde(rename = "podCIDRs")]
+    pod_cidrs: Vec<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Status {
+    node_info: NodeInfo,
+    conditions: Vec<Condition>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct NodeInfo {
+    kubelet_version: String,
+    #[serde(rename = "bootID")]
+    boot_id: String,
+}
+
+/// The labels and taints that a Node should have.
+#[derive(Debug)]
+pub struct Marks {
+    pub labels: BTreeMap<String, String>,
+    /// In kubectl's notation.
+    pub taints: Vec<String>,
+}
+
+impl Marks {
+    /// `KEY` for each label, and `KEY:EFFECT` for each taint.
+    pub fn ids(&self) -> Vec<String> {
+        let taints = self.taint_objects().map(|taint| taint_id(&taint));
+        self.labels.keys().cloned().chain(taints).collect()
+    }
+
+    fn taint_objects(&self) -> impl Iterator<Item = Value> {
+        let parts = self.taints.iter().filter_map(|taint| split_taint(taint));
+        parts.map(|(key, value, effect)| json!({"key": key, "value": value, "effect": effect}))
+    }
+}
+
+fn text<'a>(taint: &'a Value, field: &str) -> &'a str {
+    taint[field].as_str().unwrap_or_default()
+}
+
+fn taint_id(taint: &Value) -> String {
+    format!("{}:{}", text(taint, "key"), text(taint, "effect"))
+}
+
+fn path(name: &str) -> String {
+    format!("/api/v1/nodes/{}", escape(name))
+}
+
+impl ManagedNode {
+    /// Every Node, including those that khactl does not run.
+    pub async fn list(api: &Api) -> Result<Vec<Self>, ApiError> {
+        api.list("/api/v1/nodes").await
+    }
+
+    pub async fn find(api: &Api, name: &str) -> Result<Option<Self>, ApiError> {
+        api.find(&path(name)).await
+    }
+
+    pub fn name(&self) -> &str {
+        &self.metadata.name
+    }
+
+    /// The key of the node agent that it was last recorded for; empty if there was none.
+    pub fn key_pin(&self) -> &str {
+        self.annotation(KEY)
+    }
+
+    fn annotation(&self, key: &str) -> &str {
+        self.metadata
+            .annotations
+            .get(key)
+            .map_or("", String::as_str)
+    }
+
+    pub fn facts(&self) -> NodeObject {
+        let printable = |text: &str| -> String {
+            text.chars()
+                .filter(char::is_ascii_graphic)
+                .take(80)
+                .collect()
+        };
+        let own = self
+            .metadata
+            .annotations
+            .iter()
+            .filter(|(key, _)| key.starts_with("khactl.io/"));
+        let mut conditions = self.status.conditions.iter();
+        NodeObject {
+            created_at_s: unix_seconds(self.metadata.creation_timestamp.as_ref()),
+            ready: conditions
+                .any(|condition| condition.r#type == "Ready" && condition.status == "True"),
+            unschedulable: self.spec.unschedulable,
+            kubelet_version: printable(&self.status.node_info.kubelet_version),
+            boot_id: printable(&self.status.node_info.boot_id),
+            pod_cidrs: self
+                .spec
+                .pod_cidrs
+                .iter()
+                .filter_map(|range| range.parse().ok())
+                .collect(),
+            annotations: own
+                .map(|(key, value)| (key.clone(), value.clone()))
+                .collect(),
+        }
+    }
+
+    /// Sets `wanted`, and removes what khactl set earlier. A kubelet can write the annotation that lists those, but must not get rid
+    /// of an administrator's taint, so only ids in `removable` are removed.
+    pub async fn mark(
+        &self,
+        api: &Api,
+        key_pin: &str,
+        wanted: &Marks,
+        removable: &BTreeSet<String>,
+    ) -> Result<(), ApiError> {
+        match self.patch(key_pin, wanted, removable) {
+            Some(changes) => api.merge(&path(self.name()), &changes).await,
+            None => Ok(()),
+        }
+    }
+
+    fn patch(&self, key_pin: &str, wanted: &Marks, removable: &BTreeSet<String>) -> Option<Value> {
+        let ids = wanted.ids();
+        let is_obsolete = |id: &String| {
+            removable.contains(id)
+                && !ids.contains(id)
+                && self
+                    .annotation(MANAGED)
+                    .split(',')
+                    .any(|set| set == id.as_str())
+        };
+        let present = &self.metadata.labels;
+        let obsolete = present.keys().filter(|key| is_obsolete(key));
+        let mut labels: Map<String, Value> =
+            obsolete.map(|key| (key.clone(), Value::Null)).collect();
+        for (key, value) in &wanted.labels {
+            if present.get(key) != Some(value) {
+                labels.insert(key.clone(), value.as_str().into());
+            }
+        }
+        let mut taints = self.spec.taints.clone();
+        taints.retain(|taint| !is_obsolete(&taint_id(taint)));
+        for taint in wanted.taint_objects() {
+            match taints
+                .iter()
+                .position(|other| taint_id(other) == taint_id(&taint))
+            {
+                Some(at) if text(&taints[at], "value") == text(&taint, "value") => {}
+                Some(at) => taints[at] = taint,
+                None => taints.push(taint),
+            }
+        }
+        let managed = ids.join(",");
+        let is_current = labels.is_empty()
+            && taints == self.spec.taints
+            && self.key_pin() == key_pin
+            && self.annotation(MANAGED) == managed;
+        (!is_current).then(|| {
+            json!({
+                "metadata": {
+                    "resourceVersion": self.metadata.resource_version,
+                    "labels": labels,
+                    "annotations": {KEY: key_pin, MANAGED: managed},
+                },
+                "spec": {"taints": taints},
+            })
+        })
+    }
+
+    /// Deletes this object, and never a later one of the same name.
+    pub async fn delete(&self, api: &Api) -> Result<(), ApiError> {
+        let options = json!({"preconditions": {"uid": self.metadata.uid}});
+        api.write(Method::DELETE, &path(self.name()), &options)
+            .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(managed: &str) -> ManagedNode {
+        serde_json::from_value(json!({
+            "metadata": {"labels": {"zone": "a", "admin": "b"}, "annotations": {KEY: "pin", MANAGED: managed}},
+            "spec": {"taints": [
+                {"key": "quarantine", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z"},
+                {"key": "batch", "effect": "NoSchedule"},
+            ]},
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn only_labels_and_taints_from_a_spec_are_removed() {
+        let before = Marks {
+            labels: [("zone".to_owned(), "a".to_owned())].into(),
+            taints: vec!["batch:NoSchedule".to_owned()],
+        };
+        let removable: BTreeSet<String> = before.ids().into_iter().collect();
+        assert_eq!(
+            node("zone,batch:NoSchedule").patch("pin", &before, &removable),
+            None
+        );
+
+        let after = Marks {
+            labels: BTreeMap::new(),
+            taints: Vec::new(),
+        };
+        assert_eq!(node("").patch("pin", &after, &removable), None);
+        let edited = node("zone,batch:NoSchedule,admin,quarantine:NoExecute");
+        let changes = edited.patch("pin", &after, &removable).unwrap();
+        assert_eq!(changes["metadata"]["labels"], json!({"zone": null}));
+        assert_eq!(changes["spec"]["taints"], json!([edited.spec.taints[0]]));
+    }
+}

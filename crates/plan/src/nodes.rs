@@ -1,0 +1,124 @@
+//! Decisions about the nodes that khactl runs: who may join, what each is told, and what their Node objects mean.
+
+mod desired;
+mod objects;
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+
+use khactl_model::nodes::{NodeFacts, NodeReport, overlay_address};
+use khactl_model::spec::{AddressPrefix, ClusterSpec, ControlPlaneNodes, PodNetwork};
+use khactl_model::state::{ClusterState, Host, Role};
+
+pub use desired::{Assignment, Common, config, peers};
+pub use objects::{labels, needs_fresh_objects, pod_range_changes, taints};
+
+const REPORT_PROBLEMS_MAX: usize = 8;
+const REPORT_TEXT_MAX: usize = 400;
+const REPORT_FIELD_MAX: usize = 80;
+
+/// Whether khactl runs a kubelet on that host.
+pub fn has_kubelet(spec: &ClusterSpec, state: &ClusterState, name: &str) -> bool {
+    state.nodes.records.contains_key(name)
+        && (members_run_kubelets(spec) || !state.hosts.contains_key(name))
+}
+
+pub fn members_run_kubelets(spec: &ClusterSpec) -> bool {
+    let nodes = spec.nodes.as_ref();
+    nodes.is_some_and(|nodes| nodes.control_plane != ControlPlaneNodes::None)
+}
+
+fn has_builtin_network(spec: &ClusterSpec) -> bool {
+    let nodes = spec.nodes.as_ref();
+    nodes.is_some_and(|nodes| nodes.network == PodNetwork::Builtin)
+}
+
+/// Whether a member's node agent has anything to run.
+pub fn member_needs_record(spec: &ClusterSpec, host: &Host) -> bool {
+    host.role == Role::ControlPlane
+        && host.removal.is_none()
+        && (members_run_kubelets(spec) || has_builtin_network(spec))
+}
+
+/// Why no node can have this address.
+pub fn address_fault(
+    spec: &ClusterSpec,
+    state: &ClusterState,
+    address: IpAddr,
+) -> Option<&'static str> {
+    let is_overlay = |range: AddressPrefix| {
+        (overlay_address(0, range).address()..=overlay_address(u64::MAX, range).address())
+            .contains(&address)
+    };
+    let same_family = |host: &Host| host.address.is_ipv4() == address.is_ipv4();
+    let (pods, builtin) = (spec.effective_pod_cidr(), has_builtin_network(spec));
+    if address.is_loopback()
+        || address.is_unspecified()
+        || address.is_multicast()
+        || address != address.to_canonical()
+    {
+        Some("is not the address of one host")
+    } else if spec
+        .vip
+        .addresses
+        .iter()
+        .any(|vip| vip.address() == address)
+    {
+        Some("is the cluster's VIP")
+    } else if pods.contains(address) || (builtin && pods.ranges().any(is_overlay)) {
+        Some("is in the pod network")
+    } else if spec.effective_service_cidr().contains(address) {
+        Some("is in the service network")
+    } else if builtin && !state.hosts.values().any(same_family) {
+        Some("is not in the IP family of the members' addresses")
+    } else {
+        None
+    }
+}
+
+/// Limits what a node can put into the leader's memory and an operator's terminal, and keeps it from blaming another host.
+pub fn sanitize(name: &str, report: &mut NodeReport) {
+    let limit = |text: &mut String, length: usize| {
+        let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+        *text = printable.take(length).collect();
+    };
+    for field in [
+        &mut report.version,
+        &mut report.boot_id,
+        &mut report.config_id,
+        &mut report.fetched_id,
+        &mut report.kubelet_version,
+        &mut report.containerd_version,
+    ] {
+        limit(field, REPORT_FIELD_MAX);
+    }
+    report.problems.truncate(REPORT_PROBLEMS_MAX);
+    report.problems.shrink_to_fit();
+    for problem in &mut report.problems {
+        name.clone_into(&mut problem.host);
+        problem.host.shrink_to_fit();
+        limit(&mut problem.code, REPORT_FIELD_MAX);
+        limit(&mut problem.subject, REPORT_FIELD_MAX);
+        limit(&mut problem.text, REPORT_TEXT_MAX);
+        limit(&mut problem.advice, REPORT_TEXT_MAX);
+    }
+}
+
+/// Why a phase of a CA rotation cannot end yet: a node that misses one would no longer trust its cluster.
+pub fn rotation_blocker(state: &ClusterState, facts: &NodeFacts, now_ms: u64) -> Option<String> {
+    let is_behind = |name: &str| {
+        let last = facts.reports.get(name);
+        last.is_none_or(|(report, _)| report.keys_revision != state.keys.revision)
+    };
+    let records = state.nodes.records.iter();
+    let behind = records.filter(|(name, node)| !node.stopping && is_behind(name));
+    let (name, _) = behind.min_by_key(|(name, _)| facts.report(name, now_ms).is_some())?;
+    Some(if facts.report(name, now_ms).is_some() {
+        format!("node {name} is updating its CAs and certificates")
+    } else {
+        format!(
+            "node {name} is not reporting; start khanode there, or run `khactl remove {name}` if the host is permanently lost"
+        )
+    })
+}

@@ -1,0 +1,183 @@
+//! The desired state of the nodes: a large part that they share, and a small one for each.
+
+use std::net::{IpAddr, SocketAddr};
+
+use khactl_model::AGENT_PORT;
+use khactl_model::nodes::{Desired, NetworkConfig, NodeConfig, Peer, Trust, overlay_address};
+use khactl_model::spec::{AddressPrefix, ClusterSpec, Endpoint};
+use khactl_model::state::{ClusterState, Host, Key, Role};
+use serde::Serialize;
+
+use super::{has_builtin_network, members_run_kubelets, taints};
+use crate::digest::sha256_hex;
+
+/// Changing it drains every node of every cluster, because it is part of [`NodeConfig::id`].
+const PAUSE_IMAGE: &str = "pause:3.10";
+
+fn id_of(value: &impl Serialize) -> String {
+    let mut id = sha256_hex(&serde_json::to_vec(value).expect("it has only text keys"));
+    id.truncate(32);
+    id
+}
+
+/// What the spec asks of containerd and the kubelet, given the digest of its node bundle.
+pub fn config(spec: &ClusterSpec, bundle_digest: &str) -> NodeConfig {
+    let kubelet = spec.addons.kubelet.as_ref();
+    let mut config = NodeConfig {
+        id: String::new(),
+        bundle_digest: bundle_digest.to_owned(),
+        cluster_dns: vec![spec.dns_address()],
+        cluster_domain: spec.network.cluster_domain.clone(),
+        kubelet: kubelet
+            .map(|kubelet| kubelet.config.clone())
+            .unwrap_or_default(),
+        pause_image: format!("{}/{PAUSE_IMAGE}", spec.addons.repository()),
+    };
+    let mut canonical = serde_json::json!(config);
+    canonical.sort_all_objects();
+    config.id = id_of(&canonical);
+    config
+}
+
+/// The part of [`Desired`] that is the same for all nodes.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Common {
+    id: String,
+    desired: Desired,
+}
+
+impl Common {
+    /// Without `config`, nodes keep the configuration that they have.
+    pub fn new(spec: &ClusterSpec, state: &ClusterState, config: Option<NodeConfig>) -> Self {
+        let vips: Vec<IpAddr> = spec.vip.addresses.iter().map(|vip| vip.address()).collect();
+        let port = spec.control_plane.api_server.port;
+        let servers = state
+            .hosts
+            .values()
+            .filter(|host| host.role == Role::ControlPlane);
+        let desired = Desired {
+            trust: trust(spec, state, &vips),
+            api_server: format!("https://{}", spec.api_endpoint()),
+            vips,
+            pod_cidrs: spec.effective_pod_cidr().ranges().collect(),
+            service_cidrs: spec.effective_service_cidr().ranges().collect(),
+            config,
+            registry_mirrors: spec
+                .nodes
+                .iter()
+                .flat_map(|nodes| nodes.registry_mirrors.clone())
+                .collect(),
+            network: has_builtin_network(spec).then(|| NetworkConfig {
+                ranges: Vec::new(),
+                api_service: Some(SocketAddr::new(spec.kubernetes_service_address(), 443)),
+                api_servers: servers
+                    .map(|host| SocketAddr::new(host.address, port))
+                    .collect(),
+            }),
+            ..Desired::default()
+        };
+        Self {
+            id: id_of(&desired),
+            desired,
+        }
+    }
+
+    /// Changes whenever [`Self::desired`] does, and is the same on every member.
+    pub fn id(&self, own: &Assignment) -> String {
+        id_of(&(&self.id, own))
+    }
+
+    pub fn desired(&self, own: &Assignment) -> Desired {
+        let mut desired = self.desired.clone();
+        desired.address = Some(own.address);
+        desired.config = desired.config.filter(|_| own.has_kubelet);
+        desired.switch = own.switch && desired.config.is_some();
+        desired.taints.clone_from(&own.taints);
+        desired.reboot_from.clone_from(&own.reboot_from);
+        desired.stop = own.stop;
+        if let Some(network) = &mut desired.network {
+            network.ranges.clone_from(&own.ranges);
+        }
+        desired
+    }
+}
+
+fn trust(spec: &ClusterSpec, state: &ClusterState, vips: &[IpAddr]) -> Trust {
+    let members = state.hosts.values().map(Host::agent_address);
+    let addresses = members.chain(vips.iter().map(|vip| SocketAddr::new(*vip, AGENT_PORT)));
+    let mut endpoints: Vec<String> = addresses.map(|address| address.to_string()).collect();
+    if let Some(endpoint) = &spec.endpoint {
+        let (host, port) = (endpoint.host.clone(), Some(AGENT_PORT));
+        endpoints.push(Endpoint { host, port }.to_string());
+    }
+    Trust {
+        cluster_id: state
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.id.clone())
+            .unwrap_or_default(),
+        restored_at_ms: state
+            .backups
+            .origin
+            .as_ref()
+            .map_or(0, |origin| origin.restored_at_ms),
+        endpoints,
+        agent_ca_pem: state.trusted_pem(Key::Agents).unwrap_or_default(),
+        kubernetes_ca_pem: state.trusted_pem(Key::Kubernetes).unwrap_or_default(),
+        keys_revision: state.keys.revision,
+        renew_before_ms: state.keys.renew_before_ms,
+    }
+}
+
+/// The part of [`Desired`] that is one node's own.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct Assignment {
+    address: IpAddr,
+    ranges: Vec<AddressPrefix>,
+    has_kubelet: bool,
+    taints: Vec<String>,
+    switch: bool,
+    reboot_from: Option<String>,
+    stop: bool,
+}
+
+impl Assignment {
+    /// The host needs no record yet, so that it can check itself before it is admitted.
+    pub fn new(spec: &ClusterSpec, state: &ClusterState, name: &str, address: IpAddr) -> Self {
+        let (member, record) = (state.hosts.get(name), state.nodes.records.get(name));
+        let without_kubelet = member.filter(|_| !members_run_kubelets(spec));
+        Self {
+            address,
+            ranges: match without_kubelet {
+                Some(host) => spec
+                    .effective_pod_cidr()
+                    .ranges()
+                    .map(|range| overlay_address(host.id, range))
+                    .collect(),
+                None => record
+                    .map(|node| node.pod_cidrs.clone())
+                    .unwrap_or_default(),
+            },
+            has_kubelet: without_kubelet.is_none(),
+            taints: taints(spec, member.is_some()),
+            switch: state.node_switches(name),
+            // khad reboots a member.
+            reboot_from: state
+                .reboot_from(name)
+                .filter(|_| member.is_none())
+                .map(str::to_owned),
+            stop: record.is_some_and(|node| node.stopping),
+        }
+    }
+}
+
+/// The hosts of the built-in network.
+pub fn peers<'a>(spec: &ClusterSpec, nodes: impl Iterator<Item = &'a Assignment>) -> Vec<Peer> {
+    let routed = nodes.filter(|node| has_builtin_network(spec) && !node.ranges.is_empty());
+    routed
+        .map(|node| Peer {
+            address: node.address,
+            ranges: node.ranges.clone(),
+        })
+        .collect()
+}

@@ -1,0 +1,78 @@
+//! What a node agent's certificate opens on port 9443 of the lab's first member.
+
+use std::fs;
+
+use khactl_tests::{Cluster, SOON, until};
+use rustls::ClientConfig;
+use tonic::Code;
+
+use crate::monitoring::access::{call_each, tls};
+
+/// These are served only on Unix sockets.
+const LOCAL: [&str; 3] = ["NodeAgent", "Vip", "VipClients"];
+
+fn identity(cluster: &Cluster, node: &str) -> ClientConfig {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, files) in [
+        ("khactl-ca.pem", "agent-ca.crt"),
+        ("node.pem", "agent.crt agent.key"),
+    ] {
+        let pem = cluster.sh(node, &format!("cd /var/lib/khactl-node/pki; cat {files}"));
+        fs::write(directory.path().join(name), pem).unwrap();
+    }
+    tls(directory.path(), "node")
+}
+
+/// The calls that get as far as decoding their message. All others must be denied.
+fn admitted(cluster: &Cluster, identity: ClientConfig) -> Vec<String> {
+    let calls = crate::monitoring::access::calls(&LOCAL);
+    assert!(calls.len() > 70, "{calls:?}");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let codes = cluster.inside("client", || runtime.block_on(call_each(identity, &calls)));
+    let mut admitted = Vec::new();
+    for (call, code) in calls.into_iter().zip(codes) {
+        if code != Code::PermissionDenied {
+            assert_eq!(code, Code::Internal, "{call}");
+            admitted.push(call);
+        }
+    }
+    admitted
+}
+
+pub(super) fn assert_confined(cluster: &Cluster, node: &str) {
+    let own = [
+        "Enrol",
+        "Renew",
+        "Exchange",
+        "SignKubelet",
+        "DescribeBundle",
+        "PullBundle",
+    ];
+    assert_eq!(
+        admitted(cluster, identity(cluster, node)),
+        own.map(|call| format!("NodeService/{call}"))
+    );
+    cluster.step(&format!(
+        "the certificate of {node} opens only the node service"
+    ));
+}
+
+pub(super) fn remove_and_assert_revoked(cluster: &Cluster, node: &str) {
+    let identity = identity(cluster, node);
+    assert!(!admitted(cluster, identity.clone()).is_empty());
+    let printed = cluster.khactl("cp1", &["remove", node, "--yes"]).ok();
+    assert!(
+        printed.contains("certificate stays valid") && !printed.contains("has not confirmed"),
+        "{printed}"
+    );
+    assert_eq!(admitted(cluster, identity), Vec::<String>::new());
+    until("the Node object is deleted", SOON, || {
+        cluster
+            .kubectl(&["get", "node", node])
+            .stderr
+            .find("NotFound")
+    });
+}
