@@ -63,7 +63,8 @@ pub(super) fn assert_confined(cluster: &Cluster, node: &str) {
 pub(super) fn remove_and_assert_revoked(cluster: &Cluster, node: &str) {
     let identity = identity(cluster, node);
     assert!(!admitted(cluster, identity.clone()).is_empty());
-    let printed = cluster.khactl("cp1", &["remove", node, "--yes"]).ok();
+    let removal = cluster.khactl("cp1", &["remove", node, "--yes"]);
+    let printed = removal.stderr.clone() + &removal.ok();
     assert!(
         printed.contains("certificate stays valid") && !printed.contains("has not confirmed"),
         "{printed}"
