@@ -401,10 +401,14 @@ pub enum OperationKind {
     Upgrade,
     /// Replaces keys, or renews certificates.
     Rotate,
+    /// Reboots members and nodes in turn.
+    Reboot,
+    /// Moves the nodes to the spec's node bundle and kubelet configuration.
+    NodeRollout,
 }
 
 impl OperationKind {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Init,
         Self::Join,
         Self::Remove,
@@ -417,6 +421,8 @@ impl OperationKind {
         Self::Defrag,
         Self::Upgrade,
         Self::Rotate,
+        Self::Reboot,
+        Self::NodeRollout,
     ];
 
     /// Its name in the log and on the command line.
@@ -434,6 +440,8 @@ impl OperationKind {
             Self::Defrag => "defrag",
             Self::Upgrade => "upgrade",
             Self::Rotate => "rotate",
+            Self::Reboot => "reboot",
+            Self::NodeRollout => "node-rollout",
         }
     }
 

@@ -371,6 +371,15 @@ pub struct HostReport {
     /// This host's latest comparison found that etcd's members have different data.
     #[serde(default)]
     pub etcd_differs: bool,
+    /// The kernel's boot id; empty from older agents.
+    #[serde(default)]
+    pub boot_id: String,
+    /// The operating system asks for a reboot.
+    #[serde(default)]
+    pub reboot_required: bool,
+    /// khad has a reboot command.
+    #[serde(default)]
+    pub can_reboot: bool,
 }
 
 /// The status of one component on a host.

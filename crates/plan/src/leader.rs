@@ -32,6 +32,10 @@ pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
             operation::defrag(cx),
         ]);
     }
+    // These come last, so that a transfer of leadership that keeps failing delays nothing else.
+    if !operation::conflicts::is_restoring(cx.state) {
+        stages.extend(operation::drains(cx));
+    }
     let mut plan = Plan::only(Status::Ready);
     plan.problems = problems(cx);
     // A waiting stage does not block later ones. For example, a host that is down while it joins Raft must not delay the next host's

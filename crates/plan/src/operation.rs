@@ -9,10 +9,14 @@ pub mod conflicts;
 mod defrag;
 mod health;
 mod join;
+mod node_rollout;
+mod node_turns;
+mod reboot;
 mod removal;
 mod repair;
 mod restart;
 mod restore;
+mod roles;
 mod rolling;
 mod rollout;
 mod rotate;
@@ -35,6 +39,9 @@ pub use bootstrap::{API_AT_VIP, CERTIFICATES, no_holder_message};
 pub use defrag::{SKIP, begin_defrag, check_defrag};
 pub use health::RestartVerdict;
 pub use join::{BUNDLE, VANISHED_MS};
+pub use node_rollout::retry_node_rollout;
+pub use node_turns::awaits_first_report;
+pub use reboot::{RebootSelection, begin_reboot, confirm_reboot, reboot_targets};
 pub use repair::{RepairRefusal, begin_repair, is_evicted};
 pub use restart::{begin_restart, check_restart};
 pub use restore::BYTES;
@@ -173,6 +180,8 @@ pub fn table(kind: OperationKind) -> &'static Table {
         OperationKind::Defrag => &defrag::TABLE,
         OperationKind::Upgrade => &upgrade::TABLE,
         OperationKind::Rotate => &rotate::TABLE,
+        OperationKind::Reboot => &reboot::TABLE,
+        OperationKind::NodeRollout => &node_rollout::TABLE,
     }
 }
 
@@ -291,6 +300,15 @@ pub(crate) fn restarts(cx: &ClusterCx<'_>) -> Vec<Step> {
     [rollout, restart].into_iter().chain(others).collect()
 }
 
+/// The next steps of a node rollout, of a reboot, and for the members in maintenance.
+pub(crate) fn drains(cx: &ClusterCx<'_>) -> Vec<Step> {
+    let running = recorded(cx, &[OperationKind::NodeRollout, OperationKind::Reboot]);
+    let mut steps = vec![node_rollout::follow_spec(cx)];
+    steps.extend(running.map(|run| next(cx, &run)));
+    steps.push(roles::for_maintenance(cx));
+    steps
+}
+
 pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let unrecorded = Some(rollout::run(cx)).filter(|run| run.record.is_none());
     let runs = recorded(cx, &OperationKind::ALL).chain(unrecorded);
@@ -299,6 +317,7 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
         .chain(restart::problems(cx))
         .chain(repair::problems(cx))
         .chain(defrag::problems(cx))
+        .chain(node_rollout::problem(cx))
         .chain(runs.filter_map(|run| stalled::problem(cx, &run)))
         .collect()
 }

@@ -5,6 +5,7 @@ use khactl_model::command::{Command, OperationKind, StepState};
 use khactl_model::state::{ABORTED, Operation, OperationState};
 use khactl_model::status::ClusterStatus;
 use khactl_plan::operation::{API_AT_VIP, Journal, StepDef, journaled_steps};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -128,6 +129,51 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
+    /// Like `per_host_steps`, for an operation whose turns are not in its journal. Steps are reported as `drain/n1` and `WORK/n1`.
+    pub(super) async fn node_turns(&self, work: &str) -> Result<(), AgentError> {
+        let mut reported = BTreeSet::new();
+        loop {
+            let ended = |record: &Operation| record.state == OperationState::Done;
+            self.until("next-host", |record| {
+                ended(record) || self.next_turn(&reported).is_some()
+            })
+            .await?;
+            let Some(name) = self.next_turn(&reported) else {
+                break;
+            };
+            for (step, ends_at_start) in [
+                (format!("drain/{name}"), true),
+                (format!("{work}/{name}"), false),
+            ] {
+                self.progress.begin(&step).await;
+                let passed = |record: &Operation| {
+                    let state = self.member.cluster.state();
+                    ended(record)
+                        || state
+                            .node_turn(&name)
+                            .is_none_or(|turn| ends_at_start && turn.started)
+                };
+                self.until(&step, passed).await?;
+                self.progress.finish(&step).await;
+            }
+            reported.insert(name);
+        }
+        self.until("done", |record| record.state == OperationState::Done)
+            .await?;
+        super::drain::await_uncordoned(self.member, self.progress).await;
+        Ok(())
+    }
+
+    fn next_turn(&self, reported: &BTreeSet<String>) -> Option<String> {
+        let state = self.member.cluster.state();
+        let turns = state
+            .turns_in(self.id)
+            .filter(|(name, _)| !reported.contains(*name));
+        turns
+            .min_by_key(|(_, turn)| (!turn.finished, turn.since_ms))
+            .map(|(name, _)| name.to_owned())
+    }
+
     /// Waits until the record satisfies `condition`. `None` if the operation has succeeded but this host will never see that recorded.
     async fn until(
         &self,
@@ -228,7 +274,11 @@ fn has_joined_under_older_leader(status: &ClusterStatus, record: &Operation) -> 
 }
 
 fn aborted(record: &Operation) -> AgentError {
-    let step = record.steps.iter().find(|step| step.name == ABORTED);
+    let step = record
+        .steps
+        .iter()
+        .find(|step| step.name == ABORTED)
+        .or(record.steps.last());
     AgentError::new(
         codes::OPERATION_FAILED,
         CONTEXT,

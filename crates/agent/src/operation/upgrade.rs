@@ -2,6 +2,7 @@
 //! drives.
 
 mod checks;
+mod nodes;
 
 use khactl_backup::FullKind;
 use khactl_errors::codes;
@@ -56,6 +57,9 @@ pub(crate) async fn apply(
     let is_target = state.upgrade_target().is_some_and(|to| to.bundle == bundle);
     let begin = match &state.upgrades.current {
         Some(upgrade) if is_target => {
+            if !request.node_bundle.is_empty() {
+                nodes::record(&member.cluster, actor, &request.node_bundle, &upgrade.to).await?;
+            }
             progress.finished(CHECK, true).await;
             resume(upgrade)
         }
@@ -67,14 +71,23 @@ pub(crate) async fn apply(
             }
             progress.finish(CHECK).await;
             if plan.steps.is_empty() {
-                progress.done("nothing was changed").await;
+                let resumed = nodes::resume(member, actor, &progress).await?;
+                progress
+                    .done(if resumed {
+                        "the node rollout has finished"
+                    } else {
+                        "nothing was changed"
+                    })
+                    .await;
                 return Ok(());
             }
             if let Some(upgrade) = unfinished {
+                nodes::record(&member.cluster, actor, &request.node_bundle, &plan.to).await?;
                 replace_bundle(&member.cluster, actor, &plan.to).await?;
                 resume(upgrade)
             } else {
                 back_up(member, &spec, &progress).await?;
+                nodes::record(&member.cluster, actor, &request.node_bundle, &plan.to).await?;
                 UpgradeCommand::Begin {
                     from: plan.from,
                     to: plan.to,
@@ -222,6 +235,7 @@ async fn follow(
     bundle: &str,
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
+    let before = member.cluster.state();
     let outcome =
         propose_and_follow(member, CONTEXT, actor, Command::Upgrade(command), progress).await;
     let state = member.cluster.state();
@@ -253,9 +267,12 @@ async fn follow(
             upgrade.to.kubernetes,
             minor_of(&upgrade.from.kubernetes)
         ),
-        (None, Some(version)) => format!(
-            "the cluster runs Kubernetes {version} from {bundle}; set both in your spec file, and upgrade the nodes"
-        ),
+        (None, Some(version)) => {
+            let rest = Box::pin(nodes::follow(member, &before, progress)).await?;
+            format!(
+                "the cluster runs Kubernetes {version} from {bundle}; set both in your spec file, and {rest}"
+            )
+        }
         (None, None) => return Err(rolled_back("by an operator")),
     };
     progress.done(&text).await;

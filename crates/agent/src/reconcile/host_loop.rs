@@ -494,6 +494,9 @@ fn report(
         etcd_generation: facts.etcd_generation,
         etcd_startup_hash: khactl_plan::startup_hash(facts),
         feature_level: khactl_plan::spec::features::SUPPORTED_LEVEL,
+        boot_id: khactl_sys::boot::id().unwrap_or_default(),
+        reboot_required: khactl_host::reboot::is_required(),
+        can_reboot: khactl_host::reboot::is_possible(),
         ..HostReport::default()
     }
 }

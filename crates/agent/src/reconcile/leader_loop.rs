@@ -157,24 +157,27 @@ impl LeaderLoop {
             .unheard(state.hosts.values().map(|host| host.id), now_ms);
         let quarantined = self.member.cluster.reports().quarantined(now_ms);
         let etcd_hashes = comparison(&self.member.views);
-        let cx = ClusterCx {
-            quarantined: &quarantined,
-            wall_ms: time::wall_ms(),
-            unheard_ms: &unheard_ms,
-            spec: &spec,
-            state: &state,
-            reports: &reports,
-            raft: &raft,
-            leader_id: self.member.cluster.record.host_id,
-            etcd_members: etcd_members.as_deref(),
-            etcd_hashes: etcd_hashes.as_ref(),
-            fence_majority_since_ms,
-            turn_since_ms,
-            leader_since_ms,
-            now_ms,
+        let (plan, mut operations) = {
+            let nodes = self.member.nodes.borrow();
+            let cx = ClusterCx {
+                nodes: &nodes,
+                quarantined: &quarantined,
+                wall_ms: time::wall_ms(),
+                unheard_ms: &unheard_ms,
+                spec: &spec,
+                state: &state,
+                reports: &reports,
+                raft: &raft,
+                leader_id: self.member.cluster.record.host_id,
+                etcd_members: etcd_members.as_deref(),
+                etcd_hashes: etcd_hashes.as_ref(),
+                fence_majority_since_ms,
+                turn_since_ms,
+                leader_since_ms,
+                now_ms,
+            };
+            (plan_cluster(&cx), khactl_plan::operation::waiting(&cx))
         };
-        let plan = plan_cluster(&cx);
-        let mut operations = khactl_plan::operation::waiting(&cx);
         let mut problems = plan.problems.clone();
         let mut waiting = match plan.status {
             PlanStatus::Waiting { why } => why,
@@ -431,7 +434,9 @@ pub(crate) fn with_cluster_cx<T>(
     let etcd_members = member.views.leader.borrow().etcd_members.clone();
     let quarantined = member.cluster.reports().quarantined(now_ms);
     let etcd_hashes = comparison(&member.views);
+    let nodes = member.nodes.borrow();
     Ok(verdict(&ClusterCx {
+        nodes: &nodes,
         quarantined: &quarantined,
         wall_ms: time::wall_ms(),
         unheard_ms: &std::collections::BTreeMap::new(),

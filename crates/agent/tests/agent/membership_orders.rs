@@ -272,6 +272,7 @@ impl World {
         self.reports
             .fenced(majority, (self.term, self.state.lease.epoch), now_ms);
         evaluate(&ClusterCx {
+            nodes: khactl_model::nodes::NodeFacts::none(),
             quarantined: &BTreeMap::new(),
             wall_ms: 0,
             spec: &self.spec,

@@ -42,6 +42,9 @@ pub struct UpgradeTarget {
     /// The directory of the new bundle on this host; the other hosts fetch it
     #[arg(long, value_name = "DIR")]
     pub bundle: PathBuf,
+    /// The directory of the new node bundle; by default, the one of the same version beside the new bundle
+    #[arg(long, value_name = "DIR")]
+    pub node_bundle: Option<PathBuf>,
     /// Run a new minor version without emulating the previous one; this cannot be rolled back
     #[arg(long)]
     pub no_emulation: bool,

@@ -101,9 +101,19 @@ pub(super) async fn run(
 }
 
 fn request(target: &UpgradeTarget) -> UpgradeRequest {
-    let bundle = std::path::absolute(&target.bundle).unwrap_or_else(|_| target.bundle.clone());
+    let absolute = |path: &Path| {
+        std::path::absolute(path)
+            .unwrap_or_else(|_| path.to_owned())
+            .display()
+            .to_string()
+    };
     UpgradeRequest {
-        bundle: bundle.display().to_string(),
+        bundle: absolute(&target.bundle),
+        node_bundle: target
+            .node_bundle
+            .as_deref()
+            .map(absolute)
+            .unwrap_or_default(),
         no_emulation: target.no_emulation,
         allow_removed_apis: target.allow_removed_apis,
     }

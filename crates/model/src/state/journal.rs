@@ -53,6 +53,7 @@ impl ClusterState {
         };
         self.arguments.in_turn() == Some(host_id)
             || self.is_in_maintenance(host_id)
+            || self.gives_up_roles(host_id)
             || self
                 .turn_of(host_id)
                 .is_some_and(|(_, known)| known.restarts().any(stops_serving))
@@ -151,6 +152,11 @@ impl ClusterState {
                 ),
                 format!("wait until it has finished, or run `khactl operation abort {id}`"),
             ));
+        }
+        // Each would overwrite the other's record of the hosts that have had their turn.
+        if matches!(kind, OperationKind::Reboot | OperationKind::NodeRollout) {
+            self.refuse_beside(OperationKind::Reboot)?;
+            self.refuse_beside(OperationKind::NodeRollout)?;
         }
         let id = self.start_operation(entry, kind, host_name);
         if let Some(begun) = self.operations.get_mut(&id) {

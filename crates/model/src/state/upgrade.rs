@@ -425,6 +425,7 @@ impl ClusterState {
         former.push(unused);
         former.drain(..former.len().saturating_sub(FORMER_MAX));
         self.upgrades.current = None;
+        self.nodes.next_bundle = None;
         if let Some(record) = self.operations.get_mut(&id) {
             let failure = (!upgrade.failure.is_empty())
                 .then(|| format!("and rolled back because {}", upgrade.failure));

@@ -3,6 +3,7 @@
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::EtcdHealth;
 use khactl_model::facts::{ComponentReport, ComponentState, EtcdMemberFact, HostReport};
+use khactl_model::nodes::NodeFacts;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,8 @@ pub struct ClusterCx<'a> {
     pub unheard_ms: &'a BTreeMap<u64, u64>,
     /// The hosts that have reported a damaged Raft store lately, each with the cause. They send no other report.
     pub quarantined: &'a BTreeMap<u64, String>,
+    /// The node agents' reports, and the Node objects.
+    pub nodes: &'a NodeFacts,
     pub raft: &'a RaftFacts,
     /// This host.
     pub leader_id: u64,

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! the holder leaves,   another has been fit for 1 s                         -> to the most preferred of these
+//! the holder is in maintenance or about to reboot                           -> likewise, unless that one is too
 //! the holder is fit,   failback is off, or no preferred host is stable      -> it stays
 //! the holder is fit,   one preferred to it has been fit for 10 s            -> to that one
 //! the holder is unfit, another has been fit for 1 s                         -> to the most preferred of these
@@ -159,7 +160,13 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
         .filter(|host| host.id != holder.id && host.role == Role::ControlPlane)
         .filter(|host| host.removal.is_none())
         .collect();
-    others.sort_by_key(|host| (preference(cx.spec, host), host.id));
+    others.sort_by_key(|host| {
+        (
+            cx.state.gives_up_roles(host.id),
+            preference(cx.spec, host),
+            host.id,
+        )
+    });
     let after = |min_ms: u64, eligible: &dyn Fn(&Host) -> bool| {
         others
             .iter()
@@ -184,8 +191,16 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
             why,
         });
     }
+    let in_service = |host: &Host| !cx.state.gives_up_roles(host.id);
+    if !in_service(holder) {
+        return Some(Move {
+            from: holder.id,
+            to: after(SUCCESSOR_FIT_MS, &in_service)?.id,
+            why: format!("{} is in maintenance or about to reboot", holder.name),
+        });
+    }
     let own = preference(cx.spec, holder);
-    let preferred = |host: &Host| preference(cx.spec, host) < own;
+    let preferred = |host: &Host| in_service(host) && preference(cx.spec, host) < own;
     let to = if cx.spec.vip.failback {
         after(FAILBACK_MS, &preferred)?
     } else {

@@ -4,7 +4,8 @@
 
 use khactl_errors::codes;
 use khactl_model::command::OperationKind::{
-    self, Defrag, Join, Leave, Remove, Repair, Restart, Restore, Rollout, Rotate, Upgrade,
+    self, Defrag, Join, Leave, NodeRollout, Reboot, Remove, Repair, Restart, Restore, Rollout,
+    Rotate, Upgrade,
 };
 use khactl_model::state::{ClusterState, Operation, Part, SET_ASIDE};
 
@@ -64,7 +65,7 @@ pub struct Rule {
     pub outcome: Outcome,
 }
 
-const ROLLING: &[OperationKind] = &[Rollout, Restart, Defrag, Upgrade, Rotate];
+const ROLLING: &[OperationKind] = &[Rollout, Restart, Defrag, Upgrade, Rotate, Reboot];
 const REMOVALS: &[OperationKind] = &[Remove, Leave];
 const ANY: &[OperationKind] = &OperationKind::ALL;
 
@@ -80,12 +81,12 @@ pub static RULES: &[Rule] = {
     &[
         rule(New(OperationKind::Recover), ANY, Always, PreEmpts("is aborted")),
         rule(New(Restore), &[Restore], Always, Refused(codes::OPERATION_ALREADY_RUNNING)),
-        rule(New(Restore), &[Join, Remove, Leave, Rollout, Restart, Defrag, Upgrade, Rotate], Always, PreEmpts("waits for the commit")),
+        rule(New(Restore), &[Join, Remove, Leave, Rollout, Restart, Defrag, Upgrade, Rotate, Reboot, NodeRollout], Always, PreEmpts("waits for the commit")),
         rule(New(Join), &[Restore], Uncommitted, Waits),
         rule(New(Remove), &[Restore], Uncommitted, Waits),
-        rule(New(Remove), &[Restart, Upgrade, Rotate], Restarting, Waits),
+        rule(New(Remove), &[Restart, Upgrade, Rotate, Reboot], Restarting, Waits),
         rule(New(Leave), &[Restore], Uncommitted, Waits),
-        rule(New(Leave), &[Restart, Upgrade, Rotate], Restarting, Waits),
+        rule(New(Leave), &[Restart, Upgrade, Rotate, Reboot], Restarting, Waits),
         rule(New(Rollout), &[Rollout], Always, PreEmpts("is superseded")),
         // A turn that waited for a broken binary would keep the upgrade from rolling that binary back.
         rule(New(Rollout), &[Upgrade], Unpaused, Waits),
@@ -100,6 +101,12 @@ pub static RULES: &[Rule] = {
         rule(New(Defrag), &[Defrag], Always, Refused(codes::OPERATION_ALREADY_RUNNING)),
         rule(New(Upgrade), ANY, Always, Refused(codes::UPGRADE_CHECKS_FAILED)),
         rule(New(Rotate), ANY, Always, Refused(codes::ROTATION_CHECKS_FAILED)),
+        rule(New(Reboot), &[Reboot], Always, Refused(codes::OPERATION_ALREADY_RUNNING)),
+        rule(New(Reboot), ANY, Always, Refused(codes::REBOOT_UNSAFE)),
+        rule(New(NodeRollout), &[NodeRollout], Always, PreEmpts("is superseded")),
+        rule(New(NodeRollout), &[Reboot], Always, Waits),
+        rule(New(NodeRollout), &[Upgrade], Unpaused, Waits),
+        rule(New(NodeRollout), &[Restore], Uncommitted, Waits),
         // A repair of real damage waits for no turn, because the damage may be what blocks that turn.
         rule(New(Repair), &[Repair], Always, Refused(codes::MAINTENANCE_UNSAFE)),
         rule(EtcdRepair, &[Restore], Uncommitted, Refused(codes::MAINTENANCE_UNSAFE)),
@@ -215,12 +222,14 @@ fn activity(state: &ClusterState, kind: OperationKind, during: During) -> Option
             let (id, record) = running?;
             let host = state.host_by_id(record.cursor?)?;
             let restarts = host.removal.is_none()
-                && record
-                    .restarts()
-                    .any(|component| state.is_restarting(host.id, component));
+                && (state.reboot_from(&host.name).is_some()
+                    || record
+                        .restarts()
+                        .any(|component| state.is_restarting(host.id, component)));
             let name = &host.name;
             (during == During::Turn || restarts).then(|| match kind {
                 Defrag => format!("operation {id} is defragmenting the etcd member of {name}"),
+                Reboot => format!("operation {id} is rebooting {name}"),
                 Restart => format!("operation {id} is restarting a component of {name}; `khactl operation abort {id}` stops it"),
                 _ => format!("operation {id} ({}) is restarting components of {name}", kind.as_str()),
             })

@@ -198,6 +198,16 @@ pub(super) fn other_change(cx: &ClusterCx<'_>, kind: OperationKind) -> Option<St
 
 /// An abort ends a turn, but a host that was told to restart still does, and its last report is from before that.
 pub(super) fn imminent_restart(cx: &ClusterCx<'_>) -> Option<String> {
+    if let Some(host) = cx
+        .staying()
+        .into_iter()
+        .find(|host| super::reboot::is_imminent(cx, host))
+    {
+        return Some(format!(
+            "{} was told to reboot, and may still do so",
+            host.name
+        ));
+    }
     let restarting = cx.staying().into_iter().find(|host| {
         cx.report(host.id)
             .is_some_and(|report| report.restarts != host.restarts)

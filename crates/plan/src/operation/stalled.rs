@@ -58,9 +58,10 @@ fn halted(id: u64, record: &Operation) -> Option<Problem> {
 /// The time since the journal last recorded a step. A rollout at feature level 0 has only its turn and its spec revision.
 pub(super) fn idle_ms(cx: &ClusterCx<'_>, run: &Run<'_>) -> i64 {
     match (run.record, cx.turn_since_ms) {
-        (Some((_, record)), _) => {
+        (Some((id, record)), _) => {
+            let turns = cx.state.turns_in(id).map(|(_, turn)| turn.since_ms);
             let changes = record.steps.iter().map(|step| step.changed_at_ms);
-            cx.wall_ms - changes.max().unwrap_or(record.started_at_ms)
+            cx.wall_ms - changes.chain(turns).max().unwrap_or(record.started_at_ms)
         }
         (None, Some(since_ms)) => cx.now_ms.saturating_sub(since_ms).cast_signed(),
         (None, None) => cx

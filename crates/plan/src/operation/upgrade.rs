@@ -287,7 +287,12 @@ fn conclude(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
         // The operation ends, and the upgrade awaits finalizing.
         (Stage::Emulated, _) => return super::finish(turns.id, turns.record),
         (Stage::Old, _) => String::new(),
-        (Stage::New, Some(version)) => cx.spec.clone().with_bundle(&to.bundle, version).to_yaml(),
+        (Stage::New, Some(version)) => cx
+            .spec
+            .clone()
+            .with_bundle(&to.bundle, version)
+            .with_upgraded_nodes(cx.state.nodes.next_bundle.as_deref())
+            .to_yaml(),
         (Stage::New, None) => {
             return Step::Fail(format!("{} is not a version", to.kubernetes));
         }

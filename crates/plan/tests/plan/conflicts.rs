@@ -31,6 +31,14 @@ fn request(cluster: &mut FakeCluster, kind: Kind) -> Answer {
             let command = recover(cluster);
             cluster.try_propose(command)
         }
+        Kind::Reboot => cluster.reboot_all(),
+        // The leader begins it, or ends the earlier one, in its next round.
+        Kind::NodeRollout => {
+            cluster.add_nodes(&["n1", "n2"], 1);
+            cluster.nodes.configure("third");
+            cluster.round();
+            Ok(0)
+        }
         Kind::Rollout => cluster.roll_out(),
         Kind::Restart => cluster.restart(KubeApiserver),
         Kind::Restore => cluster.restore("cp1", 9),
@@ -88,6 +96,7 @@ fn check_pair(mut cluster: FakeCluster, running: Kind, wanted: Kind, round: usiz
                 | Kind::Upgrade
                 | Kind::Rotate
                 | Kind::Repair
+                | Kind::Reboot
         )
     };
     // An API server may restart beside a member that is catching up, as it may beside a lost host.
@@ -103,8 +112,9 @@ fn check_pair(mut cluster: FakeCluster, running: Kind, wanted: Kind, round: usiz
             .map(|(_, record)| record.steps.len())
             .collect()
     };
-    // Two members cannot spare one, so this restart of etcd stalls, and the operator takes the way out.
-    let stalls = running == Kind::Restart && matches!(wanted, Kind::Remove | Kind::Leave);
+    // Two members cannot spare one, so a restart of etcd or a reboot stalls, and the operator takes the way out.
+    let stalls = matches!(running, Kind::Restart | Kind::Reboot)
+        && matches!(wanted, Kind::Remove | Kind::Leave);
     for round in 0..600 {
         if stalls && round == 30 {
             cluster.wall_s += 601;
@@ -136,6 +146,9 @@ fn check_pair(mut cluster: FakeCluster, running: Kind, wanted: Kind, round: usiz
         }
     }
     assert_healthy(&cluster, &case);
+    if wanted == Kind::NodeRollout {
+        assert_eq!(cluster.nodes.running("third"), 2, "{case}");
+    }
 }
 
 #[test]

@@ -37,10 +37,12 @@ enum Variant {
     Rotate(Key, &'static [&'static str]),
     RollBack,
     Finalize,
+    /// A reboot of two nodes and the members, one of which is a node too.
+    RebootWithNodes,
 }
 
 impl Variant {
-    const ALL: [Self; 4] = [
+    const ALL: [Self; 5] = [
         Self::Rotate(Key::Encryption, &["reencrypt"]),
         Self::Rotate(
             Key::Kubernetes,
@@ -48,6 +50,7 @@ impl Variant {
         ),
         Self::RollBack,
         Self::Finalize,
+        Self::RebootWithNodes,
     ];
 
     fn begin(self) -> (FakeCluster, OperationKind) {
@@ -65,6 +68,12 @@ impl Variant {
                 cluster.starts.clear();
                 cluster.propose(crate::rotating::begin(key));
                 return (cluster, OperationKind::Rotate);
+            }
+            Self::RebootWithNodes => {
+                let mut cluster = FakeCluster::at_level(2, 3);
+                cluster.add_nodes(&["cp2", "n1", "n2"], 2);
+                cluster.reboot_all().unwrap();
+                return (cluster, OperationKind::Reboot);
             }
             Self::RollBack => UpgradeCommand::RollBack { why: String::new() },
             Self::Finalize => UpgradeCommand::Finalize,
@@ -87,6 +96,14 @@ impl Variant {
                     "{case}: {ended:?}"
                 );
                 (3, "v1.34.3")
+            }
+            Self::RebootWithNodes => {
+                assert_eq!(
+                    cluster.nodes.rebooted,
+                    ["n1", "n2", "cp2", "cp3", "cp1"],
+                    "{case}"
+                );
+                (1, "v1.34.3")
             }
             Self::RollBack => (2, "v1.34.3"),
             Self::Finalize => (1, "v1.35.0"),
@@ -178,6 +195,16 @@ pub(crate) fn begin(kind: OperationKind, level: u32) -> FakeCluster {
         OperationKind::Defrag => cluster.as_leader(|cx| begin_defrag(cx, "", None)),
         OperationKind::Upgrade => crate::upgrading::begin("3.5.40", true),
         OperationKind::Rotate => crate::rotating::begin(Key::Etcd),
+        OperationKind::Reboot => {
+            cluster.reboot_all().unwrap();
+            return cluster;
+        }
+        OperationKind::NodeRollout => {
+            cluster.add_nodes(&["n1", "n2"], 1);
+            cluster.nodes.configure("second");
+            cluster.run_until(|cluster| cluster.state.running(kind).is_some());
+            return cluster;
+        }
         OperationKind::Restore => Command::BeginOperation {
             kind,
             host_name: "cp2".to_owned(),
@@ -212,6 +239,10 @@ fn assert_achieved(cluster: &FakeCluster, kind: OperationKind, case: &str) {
             assert_eq!(starts(ComponentName::KubeScheduler), [1; 3], "{case}");
         }
         OperationKind::Rotate => assert_eq!(starts(ComponentName::Etcd), [2; 3], "{case}"),
+        OperationKind::Reboot => {
+            assert_eq!(cluster.nodes.rebooted, ["cp2", "cp3", "cp1"], "{case}")
+        }
+        OperationKind::NodeRollout => assert_eq!(cluster.nodes.running("second"), 2, "{case}"),
         OperationKind::Restore => assert_eq!(generations(cluster), [7; 3], "{case}"),
         OperationKind::Repair => assert_eq!(generations(cluster), [0, 1, 0], "{case}"),
         OperationKind::Defrag => assert_eq!(cluster.defragmented, ["cp2", "cp3", "cp1"], "{case}"),
@@ -237,6 +268,14 @@ pub(crate) fn assert_healthy(cluster: &FakeCluster, case: &str) {
         cluster.plan_cluster()
     );
     assert_eq!(state.host_in_turn(), None, "{case}");
+    assert!(
+        state
+            .nodes
+            .turns
+            .keys()
+            .all(|name| !state.is_cordoned(name)),
+        "{case}"
+    );
     let members = [
         cluster.etcd.len(),
         cluster.raft.voters.len(),
@@ -288,6 +327,7 @@ fn run(
                 | OperationKind::Defrag
                 | OperationKind::Upgrade
                 | OperationKind::Rotate
+                | OperationKind::Reboot
         ) {
             assert!(
                 unready_hosts(&cluster) <= 1,
@@ -457,6 +497,10 @@ fn at_every_effect(fault: Fault) {
         check(begun, kind, Some(variant));
     }
     for kind in OperationKind::ALL {
+        if matches!(kind, OperationKind::Reboot | OperationKind::NodeRollout) {
+            check(begin(kind, 2), kind, None);
+            continue;
+        }
         let needs_level_1 = fault == Fault::Pause
             || matches!(
                 kind,

@@ -21,6 +21,8 @@ use khactl_plan::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::fake_nodes::FakeNodes;
+
 pub(crate) const YEAR_S: i64 = 365 * 24 * 3600;
 pub(crate) const WALL_S: i64 = 1_800_000_000;
 
@@ -54,6 +56,7 @@ pub(crate) struct FakeCluster {
     pub(crate) paths: Paths,
     pub(crate) facts: BTreeMap<String, Facts>,
     pub(crate) raft: RaftFacts,
+    pub(crate) nodes: FakeNodes,
     /// The host whose plan for the cluster is carried out.
     pub(crate) leader_id: u64,
     /// Ids of hosts that do not report.
@@ -101,6 +104,7 @@ impl FakeCluster {
             paths: Paths::default(),
             facts: BTreeMap::new(),
             raft: RaftFacts::default(),
+            nodes: FakeNodes::default(),
             leader_id: 1,
             silent: BTreeSet::new(),
             released_agents: BTreeSet::new(),
@@ -186,12 +190,15 @@ impl FakeCluster {
     pub(crate) fn elect(&mut self, id: u64) {
         self.leader_id = id;
         self.leader_since_ms = self.now_ms;
+        self.nodes.facts.reports.clear();
+        self.nodes.facts.since_ms = self.now_ms;
         (self.fence_since_ms, self.turn_since_ms) = (None, None);
     }
 
     /// Half a second passes, and every host that is not silent acts once. The first one holds the VIP.
     pub(crate) fn hosts_act(&mut self) {
         self.pass(500);
+        self.nodes_act();
         for host in self.state.hosts.clone().values() {
             if self.quarantined.contains_key(&host.id) && self.as_leader(|cx| is_evicted(cx, host))
             {
@@ -379,6 +386,7 @@ impl FakeCluster {
             state: &self.state,
             reports,
             raft: &self.raft,
+            nodes: &self.nodes.facts,
             leader_id: self.leader_id,
             etcd_members: self
                 .state
@@ -581,6 +589,9 @@ impl FakeCluster {
             unready: false,
             full: false,
             feature_level: 1,
+            boot_id: self.nodes.boot_id(&host.name),
+            reboot_required: self.nodes.reboot_required.contains(&host.name),
+            can_reboot: !is_released,
             restarts: host.restarts.clone(),
             keys_revision: if plan.effects.is_empty() {
                 self.state.keys.revision

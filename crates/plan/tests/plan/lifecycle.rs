@@ -70,17 +70,28 @@ fn setting(name: &str, default: u64) -> u64 {
 
 #[test]
 fn no_sequence_violates_the_rules_for_data() {
+    simulate(&World::new(None), actions::sequence);
+}
+
+#[test]
+fn no_sequence_with_reboots_and_nodes_violates_the_rules_for_data() {
+    let mut start = World::new(None);
+    start.cluster.raise_level(2);
+    start.cluster.add_nodes(&["cp2", "n1", "n2"], 1);
+    simulate(&start, actions::sequence_with_nodes);
+}
+
+fn simulate(start: &World, sequence: fn(u64) -> Vec<Action>) {
     let (first, count) = (
         setting("KHACTL_SIM_FIRST", 0),
         setting("KHACTL_LIFECYCLE_SEEDS", 100),
     );
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let start = &World::new(None);
     std::thread::scope(|scope| {
         for thread in 0..threads {
             scope.spawn(move || {
                 for seed in (first..first + count).skip(thread).step_by(threads) {
-                    let actions = actions::sequence(seed);
+                    let actions = sequence(seed);
                     if let Err(violation) = run(start, &actions) {
                         panic!("seed {seed}: {}", minimize(start, actions, &violation));
                     }

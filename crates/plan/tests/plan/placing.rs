@@ -112,6 +112,16 @@ impl Run {
 }
 
 #[test]
+fn a_host_in_maintenance_holds_the_vip_only_if_no_other_can() {
+    let mut run = Run::new(true, 2);
+    run.cluster.set_maintenance("cp2", true);
+    run.ticks(MINUTE, |_| true);
+    assert_eq!((run.holder, run.moves.len()), (1, 1));
+    run.ticks(MINUTE, |id| id == 2);
+    assert_eq!((run.holder, run.moves.len()), (2, 2));
+}
+
+#[test]
 fn without_failback_a_fit_holder_keeps_the_vip() {
     let mut run = Run::new(false, 1);
     run.ticks(10 * MINUTE, |_| true);

@@ -100,6 +100,7 @@ fn cx<'a>(
     reports: &'a BTreeMap<u64, (HostReport, u64)>,
 ) -> ClusterCx<'a> {
     ClusterCx {
+        nodes: khactl_model::nodes::NodeFacts::none(),
         quarantined: &cluster.quarantined,
         wall_ms: 0,
         etcd_hashes: None,

@@ -61,17 +61,17 @@ pub(super) async fn prepare(
     )
     .await?;
     create::require_control_plane(CONTEXT, cluster)?;
-    let path = Path::new(&request.bundle);
+    Ok((spec, normalized(&request.bundle)?))
+}
+
+pub(super) fn normalized(directory: &str) -> Result<String, AgentError> {
+    let path = Path::new(directory);
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err(unusable(format!(
-            "{:?} is not an absolute path without `..`",
-            request.bundle
+            "{directory:?} is not an absolute path without `..`"
         )));
     }
-    Ok((
-        spec,
-        path.components().collect::<PathBuf>().display().to_string(),
-    ))
+    Ok(path.components().collect::<PathBuf>().display().to_string())
 }
 
 /// Plans the steps to the requested bundle, with any blockers. There are no steps if the cluster already runs it.
@@ -79,6 +79,16 @@ pub(super) async fn prepare(
 /// # Errors
 /// A bundle cannot be read, or the cluster is one that khactl does not upgrade.
 pub(crate) async fn plan(
+    agent: &Agent,
+    member: &Member,
+    request: &v1::UpgradeRequest,
+) -> Result<UpgradePlan, AgentError> {
+    let mut plan = Box::pin(plan_control_plane(agent, member, request)).await?;
+    super::nodes::extend(&member.cluster.state(), &request.node_bundle, &mut plan).await?;
+    Ok(plan)
+}
+
+async fn plan_control_plane(
     agent: &Agent,
     member: &Member,
     request: &v1::UpgradeRequest,

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{NodeCommand, not_found};
-use crate::command::Command;
+use crate::command::{Command, OperationKind};
 use crate::state::journal::outdated;
-use crate::state::{ClusterState, OperationState, Refused};
+use crate::state::{ClusterState, Operation, OperationState, Refused, Role};
 
 /// A host's turn. Several nodes may have one at a time, so it is not the operation's cursor.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,6 +13,8 @@ pub struct NodeTurn {
     pub operation: u64,
     /// When it began or last advanced, in milliseconds since the Unix epoch.
     pub since_ms: i64,
+    /// It has no Pod left to evict.
+    pub drained: bool,
     /// The host is drained, and has been told to start.
     pub started: bool,
     /// The boot that the host must end. Without one, its work is to switch to the spec's configuration.
@@ -29,6 +31,11 @@ pub enum TurnCommand {
         operation: u64,
         name: String,
         limit: u16,
+    },
+    /// The host has no Pod left to evict.
+    Drained {
+        operation: u64,
+        name: String,
     },
     /// Tells a drained host to start.
     Start {
@@ -67,7 +74,10 @@ impl TurnCommand {
                 .as_ref()
                 .map(|path| format!("upgrade the nodes to {path}")),
             // The turns of a large cluster would push everything else out.
-            Self::Begin { .. } | Self::Start { .. } | Self::Finish { .. } => None,
+            Self::Begin { .. }
+            | Self::Drained { .. }
+            | Self::Start { .. }
+            | Self::Finish { .. } => None,
         }
     }
 }
@@ -89,6 +99,34 @@ impl ClusterState {
     /// The boot that a member or a node must end now.
     pub fn reboot_from(&self, name: &str) -> Option<&str> {
         self.node_turn(name)?.reboot_from.as_deref()
+    }
+
+    /// The turns of an operation, including those that have finished.
+    pub fn turns_in(&self, operation: u64) -> impl Iterator<Item = (&str, &NodeTurn)> {
+        let turns = self.nodes.turns.iter();
+        turns
+            .filter(move |(_, turn)| turn.operation == operation)
+            .map(|(name, turn)| (name.as_str(), turn))
+    }
+
+    /// Whether a host must get no new Pods.
+    pub fn is_cordoned(&self, name: &str) -> bool {
+        self.nodes.maintenance.contains_key(name) || self.node_turn(name).is_some()
+    }
+
+    /// Whether a member leaves the VIP, the leaderships and new API connections to the others, for its reboot or its maintenance.
+    pub fn gives_up_roles(&self, host_id: u64) -> bool {
+        let is_marked = |name: &String| self.nodes.maintenance.contains_key(name);
+        let reboots = self
+            .running(OperationKind::Reboot)
+            .is_some_and(|(_, record)| record.cursor == Some(host_id));
+        (reboots
+            || self
+                .host_by_id(host_id)
+                .is_some_and(|host| is_marked(&host.name)))
+            && self.staying().any(|other| {
+                other.id != host_id && other.role == Role::ControlPlane && !is_marked(&other.name)
+            })
     }
 
     pub(super) fn change_node_turn(
@@ -125,20 +163,37 @@ impl ClusterState {
                 };
                 self.nodes.turns.insert(name.clone(), turn);
             }
+            TurnCommand::Drained { operation, name } => {
+                let turn = self.turn_mut(*operation, name)?;
+                if !turn.drained {
+                    (turn.drained, turn.since_ms) = (true, at_ms);
+                }
+            }
             TurnCommand::Start {
                 operation,
                 name,
                 reboot_from,
             } => {
                 self.require_unpaused(*operation)?;
-                let turn = self.turn_mut(*operation, name)?;
-                if !turn.started {
-                    (turn.started, turn.since_ms) = (true, at_ms);
-                    turn.reboot_from.clone_from(reboot_from);
+                if self.turn_mut(*operation, name)?.started {
+                    return Ok(());
                 }
+                if let Some(record) = self.with_cursor_at(*operation, name) {
+                    record.next_step("reboot", name, at_ms);
+                } else if reboot_from.is_some() && self.hosts.contains_key(name) {
+                    return Err(outdated(format!("{name} is not the member in turn")));
+                }
+                let turn = self.turn_mut(*operation, name)?;
+                (turn.started, turn.since_ms) = (true, at_ms);
+                turn.reboot_from.clone_from(reboot_from);
             }
             TurnCommand::Finish { operation, name } => {
-                self.turn_mut(*operation, name)?.finished = true
+                let turn = self.turn_mut(*operation, name)?;
+                (turn.finished, turn.since_ms) = (true, at_ms);
+                if let Some(record) = self.with_cursor_at(*operation, name) {
+                    record.cursor = None;
+                    record.next_step("", "", at_ms);
+                }
             }
             TurnCommand::SetMaintenance { name, active } => {
                 self.require_host_or_node(name)?;
@@ -149,10 +204,17 @@ impl ClusterState {
                 }
             }
             TurnCommand::SetNextBundle { directory } => {
-                self.nodes.next_bundle.clone_from(directory)
+                self.nodes.next_bundle.clone_from(directory);
             }
         }
         Ok(())
+    }
+
+    fn with_cursor_at(&mut self, operation: u64, name: &str) -> Option<&mut Operation> {
+        let host_id = self.hosts.get(name)?.id;
+        self.operations.get_mut(&operation).filter(|record| {
+            record.state == OperationState::Running && record.cursor == Some(host_id)
+        })
     }
 
     fn require_host_or_node(&self, name: &str) -> Result<(), Refused> {

@@ -25,6 +25,9 @@ pub(super) enum Action {
     /// The agent of the host in turn stops for a minute, just as it is told to restart.
     MissTurn,
     HangTarget,
+    LoseNode,
+    /// A disruption budget blocks every drain.
+    BlockDrains,
     /// A copy of the cluster writes to its target.
     ForeignBackup,
     /// Every fault ends, except damage to data.
@@ -45,6 +48,9 @@ pub(super) enum Request {
     Token,
     Pause(bool),
     Abort,
+    RebootAll,
+    ConfigureNodes,
+    Maintenance(u64),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -96,12 +102,32 @@ pub(super) fn sequence(seed: u64) -> Vec<Action> {
         3 => (host(), fault).prop_map(|(host, fault)| Action::Host(host, fault)),
         3 => select(vec![Action::TwoHours, Action::MissTurn, Action::HangTarget, Action::ForeignBackup, Action::Heal]),
     ];
+    sample(&prop::collection::vec(action, 6..16), seed)
+}
+
+/// The same sequence after the beginning of a reboot, and mixed with what happens to nodes.
+pub(super) fn sequence_with_nodes(seed: u64) -> Vec<Action> {
+    let action = prop_oneof![
+        3 => select(vec![Request::RebootAll, Request::ConfigureNodes]).prop_map(Action::Operator),
+        1 => (1..=3_u64).prop_map(|host| Action::Operator(Request::Maintenance(host))),
+        1 => select(vec![Action::LoseNode, Action::BlockDrains]),
+    ];
+    let (rounds, added) = sample(
+        &(0..30_u8, prop::collection::vec((0..16_usize, action), 1..5)),
+        !seed,
+    );
+    let mut actions = vec![Action::Operator(Request::RebootAll), Action::Rounds(rounds)];
+    actions.extend(sequence(seed));
+    for (index, action) in added {
+        actions.insert(index.min(actions.len()), action);
+    }
+    actions
+}
+
+fn sample<S: Strategy>(strategy: &S, seed: u64) -> S::Value {
     let random = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
     let mut runner = TestRunner::new_with_rng(ProptestConfig::default(), random);
-    prop::collection::vec(action, 6..16)
-        .new_tree(&mut runner)
-        .unwrap()
-        .current()
+    strategy.new_tree(&mut runner).unwrap().current()
 }
 
 impl Action {
@@ -112,6 +138,8 @@ impl Action {
             Self::Operator(request) => request.apply(world),
             Self::Host(host, fault) => fault.apply(world, host),
             Self::MissTurn => miss_turn(world)?,
+            Self::LoseNode => world.cluster.nodes.silent = ["n1".to_owned()].into(),
+            Self::BlockDrains => world.cluster.nodes.budget_blocks = true,
             Self::HangTarget => world.target.hangs = true,
             Self::ForeignBackup => world.target.add_foreign(&world.cluster),
             Self::Heal => world.heal(),
@@ -147,6 +175,9 @@ impl Request {
             .collect();
         let _answer = match self {
             Self::Restart(component) => cluster.restart(component),
+            Self::RebootAll => cluster.reboot_all(),
+            Self::ConfigureNodes => return cluster.nodes.configure(&cluster.now_ms.to_string()),
+            Self::Maintenance(host) => return cluster.set_maintenance(name(host), true),
             Self::Rollout => cluster.roll_out(),
             Self::Defragment => cluster.defragment(""),
             Self::Repair(host) => {

@@ -90,6 +90,9 @@ impl World {
 
     pub(super) fn heal(&mut self) {
         self.cluster.silent.clear();
+        self.cluster.nodes.silent.clear();
+        self.cluster.nodes.budget_blocks = false;
+        self.cluster.state.nodes.maintenance.clear();
         self.cluster.etcd_health.clear();
         self.cluster.released_agents.clear();
         (self.broken_api_server, self.target.hangs) = (None, false);
@@ -102,6 +105,7 @@ impl World {
     /// Each agent acts and reports once, and then the leader acts. True if the leader did anything.
     fn round(&mut self) -> Result<bool, String> {
         self.skip(ROUND_S);
+        self.cluster.nodes_act();
         self.elect_etcd_leader();
         let mut reports = BTreeMap::new();
         for id in HOSTS {

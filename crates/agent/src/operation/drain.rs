@@ -1,0 +1,155 @@
+//! `khactl maintenance`. The command sets a mark and waits; the leader acts on the mark whether or not the command still runs.
+
+use khactl_errors::codes;
+use khactl_model::state::TurnCommand;
+use khactl_proto::v1;
+use std::time::Duration;
+
+use super::progress::{Progress, STEP_TIMEOUT};
+use super::{LOG_TIMEOUT, ProgressSender, caught_up};
+use crate::error::AgentError;
+use crate::reconcile::workloads::drains::{self, DrainTimer, RETRY_INTERVAL};
+use crate::state::member::Member;
+use crate::status::cluster_status;
+use crate::time;
+
+pub(crate) const CONTEXT: &str = "change a host's maintenance";
+/// How long a command waits for what the leader completes anyway.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) async fn set_maintenance(
+    member: &Member,
+    actor: &str,
+    request: &v1::SetMaintenanceRequest,
+    sender: &ProgressSender,
+) -> Result<(), AgentError> {
+    let (progress, name) = (Progress::new(sender), &request.host);
+    let command = TurnCommand::SetMaintenance {
+        name: name.clone(),
+        active: request.active,
+    };
+    let proposed = member.cluster.propose(actor, command.into()).await;
+    proposed.map_err(|error| error.with_context(CONTEXT))?;
+    caught_up(&member.cluster, CONTEXT, LOG_TIMEOUT).await?;
+    if !request.active {
+        await_uncordoned(member, &progress).await;
+        progress
+            .done(&format!("{name} is not in maintenance"))
+            .await;
+        return Ok(());
+    }
+    progress.begin("drain").await;
+    await_drained(member, name).await?;
+    progress.finish("drain").await;
+    if let Some(host) = member.cluster.state().hosts.get(name) {
+        progress.begin("roles").await;
+        let moved = async {
+            loop {
+                let status = cluster_status::of_cluster(member).await;
+                if status.leader.is_some_and(|leader| leader != *name)
+                    && status.vip.holder.as_ref() != Some(name)
+                {
+                    return;
+                }
+                time::pause(RETRY_INTERVAL / 4).await;
+            }
+        };
+        if !member.cluster.state().gives_up_roles(host.id)
+            || tokio::time::timeout(SETTLE_TIMEOUT, moved).await.is_err()
+        {
+            progress
+                .warn(
+                    "roles",
+                    &format!("no other host has taken over the roles of {name}"),
+                )
+                .await;
+        }
+        let (state, status) = (
+            member.cluster.state(),
+            cluster_status::of_cluster(member).await,
+        );
+        let others = status
+            .hosts
+            .iter()
+            .filter(|other| other.state == "ready" && !state.is_cordoned(&other.name))
+            .count();
+        if others <= state.hosts.len() / 2 {
+            let text = format!(
+                "the other members in service are not a majority, so stopping {name} endangers the quorum"
+            );
+            progress.warn("roles", &text).await;
+        }
+        progress.finish("roles").await;
+    }
+    progress
+        .done(&format!(
+            "{name} is in maintenance until `khactl maintenance end {name}`"
+        ))
+        .await;
+    Ok(())
+}
+
+/// Waits until a host in maintenance has no Pod left to evict. It evicts beside the leader, because only that reveals a refusal.
+pub(crate) async fn await_drained(member: &Member, name: &str) -> Result<(), AgentError> {
+    let context = format!("drain {name}");
+    caught_up(&member.cluster, &context, LOG_TIMEOUT).await?;
+    let deadline = khactl_sys::clock::boottime() + STEP_TIMEOUT;
+    let advice = format!(
+        "fix the cause and run the command again; the drain continues until `khactl maintenance end {name}`"
+    );
+    let mut timer = DrainTimer::default();
+    while member.cluster.state().runs_etcd() {
+        let Some(since_ms) = member.cluster.state().nodes.maintenance.get(name).copied() else {
+            let cause = format!("{name} is no longer in maintenance");
+            return Err(AgentError::new(
+                codes::HOST_MAINTENANCE_ENDED,
+                context,
+                cause,
+                "run the command again to drain it",
+            ));
+        };
+        let remaining = drains::evict(member, name, since_ms).await;
+        if remaining.pods == 0 {
+            break;
+        }
+        if let Some(cause) = timer.blocked(remaining, time::boot_ms()) {
+            return Err(AgentError::new(
+                codes::DRAIN_BLOCKED,
+                context,
+                cause,
+                advice,
+            ));
+        }
+        if khactl_sys::clock::boottime() >= deadline {
+            return Err(AgentError::new(
+                codes::STEP_TIMED_OUT,
+                context,
+                "some of its Pods have not terminated",
+                advice,
+            )
+            .timed_out());
+        }
+        time::pause(RETRY_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Keeps a command from returning before its hosts accept Pods again.
+pub(super) async fn await_uncordoned(member: &Member, progress: &Progress<'_>) {
+    let uncordoned = async {
+        while !drains::uncordon(member).await {
+            time::pause(RETRY_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(SETTLE_TIMEOUT, uncordoned)
+        .await
+        .is_err()
+    {
+        progress
+            .warn(
+                "uncordon",
+                "the Kubernetes API is unavailable; the leader uncordons the Node later",
+            )
+            .await;
+    }
+}

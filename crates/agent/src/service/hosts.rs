@@ -1,0 +1,41 @@
+//! The `Hosts` service: reboots and maintenance of members and nodes.
+
+use khactl_proto::v1::{self, hosts_server::Hosts};
+use tonic::{Request, Response, Status};
+
+use super::admin::{AdminService, ProgressStream};
+use crate::net;
+use crate::operation::{drain, reboot};
+
+#[tonic::async_trait]
+impl Hosts for AdminService {
+    type RebootStream = ProgressStream;
+
+    async fn reboot(
+        &self,
+        request: Request<v1::RebootRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let (actor, member) = (self.actor(&request), self.member(reboot::CONTEXT)?);
+        let caller = net::caller(&request);
+        Ok(
+            self.spawn_operation_for(&caller, "reboot", |_, sender| async move {
+                reboot::run(&member, &actor, request.get_ref(), &sender).await
+            }),
+        )
+    }
+
+    type SetMaintenanceStream = ProgressStream;
+
+    async fn set_maintenance(
+        &self,
+        request: Request<v1::SetMaintenanceRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let (actor, member) = (self.actor(&request), self.member(drain::CONTEXT)?);
+        let caller = net::caller(&request);
+        Ok(
+            self.spawn_operation_for(&caller, "maintenance", |_, sender| async move {
+                drain::set_maintenance(&member, &actor, request.get_ref(), &sender).await
+            }),
+        )
+    }
+}

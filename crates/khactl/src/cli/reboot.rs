@@ -1,0 +1,46 @@
+//! `khactl reboot` and `khactl maintenance`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::timespan;
+
+/// `khactl reboot`
+#[derive(Debug, Args)]
+pub struct RebootArgs {
+    /// The members and nodes to reboot
+    #[arg(value_name = "HOST", required_unless_present = "all")]
+    pub hosts: Vec<String>,
+    /// Reboot every host, except silent nodes and hosts in maintenance
+    #[arg(long, conflicts_with = "hosts")]
+    pub all: bool,
+    /// Reboot only the hosts that have the file /run/reboot-required
+    #[arg(long)]
+    pub if_required: bool,
+    /// Proceed in a cluster that is too small to stay available during a member's reboot
+    #[arg(long)]
+    pub accept_interruption: bool,
+    /// How long to wait for completion
+    #[arg(long, value_name = "TIME", default_value = "2h", value_parser = timespan::parse)]
+    pub timeout: Duration,
+}
+
+/// `khactl maintenance …`
+#[derive(Debug, Subcommand)]
+pub enum MaintenanceCommand {
+    /// Drain a host, move the VIP and the leaderships away, and keep it out of the alerts
+    Begin(MaintenanceArgs),
+    /// Return a host to service
+    End(MaintenanceArgs),
+}
+
+/// `khactl maintenance begin` and `end`
+#[derive(Debug, Args)]
+pub struct MaintenanceArgs {
+    /// The member or node
+    pub host: String,
+    /// How long to wait for completion
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = timespan::parse)]
+    pub timeout: Duration,
+}

@@ -1,0 +1,302 @@
+//! Cordons Nodes and evicts their Pods. Every call can be repeated.
+
+use std::collections::BTreeMap;
+
+use http::Method;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::api::escape;
+use crate::node::{Condition, unix_seconds};
+use crate::{Api, ApiError};
+
+/// The annotation with the time at which khactl cordoned a Node. A label with the same key makes these Nodes cheap to list.
+const CORDONED: &str = "khactl.io/cordoned";
+/// A Pod that is created this long after the cordon ignores it, and would return after every eviction.
+const CORDON_DELAY_S: i64 = 5;
+/// Longer than the scheduler takes to notice a Node that was just uncordoned.
+const UNSCHEDULABLE_S: i64 = 15;
+const DNS_PODS: &str = "/api/v1/namespaces/kube-system/pods?labelSelector=k8s-app%3Dkube-dns";
+
+/// A Node or a Pod.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Object {
+    metadata: Metadata,
+    spec: Spec,
+    status: Status,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    name: String,
+    namespace: String,
+    uid: String,
+    resource_version: String,
+    annotations: BTreeMap<String, String>,
+    owner_references: Vec<Value>,
+    creation_timestamp: Option<Time>,
+    deletion_timestamp: Option<Time>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Spec {
+    unschedulable: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    phase: String,
+    conditions: Vec<Condition>,
+}
+
+impl Object {
+    fn condition(&self, kind: &str, status: &str) -> Option<&Condition> {
+        self.status
+            .conditions
+            .iter()
+            .find(|found| found.r#type == kind && found.status == status)
+    }
+
+    fn must_leave(&self, cordoned_s: i64) -> bool {
+        let metadata = &self.metadata;
+        let stays = matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+            || metadata
+                .annotations
+                .contains_key("kubernetes.io/config.mirror")
+            || metadata
+                .owner_references
+                .iter()
+                .any(|owner| owner["kind"] == "DaemonSet");
+        !stays
+            && unix_seconds(metadata.creation_timestamp.as_ref())
+                <= cordoned_s.saturating_add(CORDON_DELAY_S)
+    }
+}
+
+/// What is left on a Node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Remaining {
+    pub pods: usize,
+    /// Why one of them cannot be evicted. It quotes only names.
+    pub blocker: Option<String>,
+}
+
+fn node_path(name: &str) -> String {
+    format!("/api/v1/nodes/{}", escape(name))
+}
+
+/// Cordons a Node, if there is one, and tries once to evict each of its Pods. The drain was requested at `since_s`.
+pub async fn drain(api: &Api, name: &str, since_s: i64, now_s: i64) -> Result<Remaining, ApiError> {
+    let mut remaining = Remaining::default();
+    let Some(node) = api.find::<Object>(&node_path(name)).await? else {
+        return Ok(remaining);
+    };
+    // A Node that an operator has cordoned gets no mark, and so stays cordoned afterwards.
+    let cordoned_s = if node.spec.unschedulable {
+        let marked_s = node
+            .metadata
+            .annotations
+            .get(CORDONED)
+            .and_then(|text| text.parse().ok());
+        since_s.max(marked_s.unwrap_or(0))
+    } else {
+        set_cordon(api, &node, Some(now_s)).await?;
+        now_s
+    };
+    let mut pods: Vec<Object> = api
+        .list(&format!(
+            "/api/v1/pods?fieldSelector=spec.nodeName%3D{}",
+            escape(name)
+        ))
+        .await?;
+    pods.retain(|pod| pod.must_leave(cordoned_s));
+    for pod in pods {
+        if pod.metadata.deletion_timestamp.is_some() {
+            // Only a working kubelet completes a deletion.
+            remaining.pods += usize::from(node.condition("Ready", "True").is_some());
+            continue;
+        }
+        let blocker = evict(api, &pod.metadata).await?;
+        if blocker.is_none() || !is_stranded_dns(api, &pod.metadata, now_s).await? {
+            remaining.pods += 1;
+            remaining.blocker = remaining.blocker.or(blocker);
+        }
+    }
+    Ok(remaining)
+}
+
+/// Uncordons the Nodes that khactl has cordoned, except those to `keep`.
+pub async fn uncordon(api: &Api, keep: impl Fn(&str) -> bool) -> Result<(), ApiError> {
+    let nodes: Vec<Object> = api
+        .list(&format!("/api/v1/nodes?labelSelector={}", escape(CORDONED)))
+        .await?;
+    for node in nodes {
+        if node.metadata.annotations.contains_key(CORDONED) && !keep(&node.metadata.name) {
+            set_cordon(api, &node, None).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn set_cordon(api: &Api, node: &Object, since_s: Option<i64>) -> Result<(), ApiError> {
+    let mark = json!({CORDONED: since_s.map(|seconds| seconds.to_string())});
+    let patch = json!({
+        "metadata": {"resourceVersion": node.metadata.resource_version, "labels": mark, "annotations": mark},
+        "spec": {"unschedulable": since_s.is_some()},
+    });
+    api.merge(&node_path(&node.metadata.name), &patch).await
+}
+
+/// Returns why the eviction is refused, if it is.
+async fn evict(api: &Api, pod: &Metadata) -> Result<Option<String>, ApiError> {
+    let (namespace, name) = (&pod.namespace, &pod.name);
+    let path = format!(
+        "/api/v1/namespaces/{}/pods/{}/eviction",
+        escape(namespace),
+        escape(name)
+    );
+    // Without `apiVersion`, each release of Kubernetes assumes the one that it serves.
+    let eviction = json!({"metadata": {"namespace": namespace, "name": name}, "deleteOptions": {"preconditions": {"uid": pod.uid}}});
+    let Err(error) = api.write(Method::POST, &path, &eviction).await else {
+        return Ok(None);
+    };
+    match (error.code(), budget(&error)) {
+        (None, _) => Err(error),
+        (Some(404 | 409), _) => Ok(None),
+        (_, Some(budget)) => Ok(Some(format!(
+            "the disruption budget {namespace}/{budget} does not allow evicting the Pod {namespace}/{name}"
+        ))),
+        (Some(code), None) => Ok(Some(format!(
+            "the eviction of the Pod {namespace}/{name} is refused with HTTP status {code}; `kubectl drain` shows why"
+        ))),
+    }
+}
+
+/// The API server names the budget only in a sentence.
+fn budget(error: &ApiError) -> Option<String> {
+    error.causes().iter().find_map(|cause| {
+        let (name, _) = cause
+            .message
+            .strip_prefix("The disruption budget ")?
+            .split_once(' ')?;
+        (escape(name) == name).then(|| name.to_owned())
+    })
+}
+
+/// Whether this is a CoreDNS Pod for which no other Node has room. It stays, because its budget would block the drain for ever.
+async fn is_stranded_dns(api: &Api, pod: &Metadata, now_s: i64) -> Result<bool, ApiError> {
+    if pod.namespace != "kube-system" {
+        return Ok(false);
+    }
+    let replicas: Vec<Object> = api.list(DNS_PODS).await?;
+    let is_stuck = |replica: &Object| {
+        replica
+            .condition("PodScheduled", "False")
+            .is_some_and(|found| now_s - found.since_s() >= UNSCHEDULABLE_S)
+    };
+    Ok(replicas
+        .iter()
+        .any(|replica| replica.metadata.name == pod.name)
+        && replicas.iter().any(is_stuck))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake;
+
+    const EPOCH: &str = "1970-01-01T00:00:00Z";
+
+    fn list(items: &Value) -> Value {
+        json!({"metadata": {}, "items": items})
+    }
+
+    #[test]
+    fn pods_that_would_return_or_have_ended_stay() {
+        for (pod, leaves) in [
+            (json!({}), true),
+            (
+                json!({"metadata": {"ownerReferences": [{"kind": "ReplicaSet"}]}}),
+                true,
+            ),
+            (
+                json!({"metadata": {"ownerReferences": [{"kind": "DaemonSet"}]}}),
+                false,
+            ),
+            (
+                json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "a"}}}),
+                false,
+            ),
+            (
+                json!({"metadata": {"creationTimestamp": "1970-01-01T00:01:00Z"}}),
+                false,
+            ),
+            (json!({"status": {"phase": "Succeeded"}}), false),
+        ] {
+            assert_eq!(
+                Object::deserialize(&pod).unwrap().must_leave(10),
+                leaves,
+                "{pod}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_budget_is_named_unless_coredns_has_no_other_node() {
+        let (api, server) = fake::start();
+        assert_eq!(drain(&api, "n1", 0, 0).await, Ok(Remaining::default()));
+        {
+            let mut server = server.lock().unwrap();
+            let pod = json!({"metadata": {"namespace": "kube-system", "name": "dns-a"}});
+            let pending = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False", "lastTransitionTime": EPOCH}]}});
+            server.put("/api/v1/nodes/n1", json!({"spec": {"unschedulable": true}}));
+            server.put(
+                "/api/v1/pods",
+                list(&json!([pod, {"metadata": {"deletionTimestamp": EPOCH}}])),
+            );
+            server.put(
+                "/api/v1/namespaces/kube-system/pods",
+                list(&json!([pod, pending])),
+            );
+            server.errors.insert(
+                "POST".to_owned(),
+                (429, "The disruption budget coredns needs more".to_owned()),
+            );
+        }
+        let blocker = drain(&api, "n1", 0, 1).await.unwrap().blocker.unwrap();
+        assert!(
+            blocker.contains("budget kube-system/coredns ")
+                && blocker.ends_with("Pod kube-system/dns-a"),
+            "{blocker}"
+        );
+        assert_eq!(drain(&api, "n1", 0, 20).await, Ok(Remaining::default()));
+        assert!(
+            !server
+                .lock()
+                .unwrap()
+                .requests
+                .iter()
+                .any(|request| request.starts_with("PATCH"))
+        );
+    }
+
+    #[tokio::test]
+    async fn only_marked_nodes_are_uncordoned() {
+        let (api, server) = fake::start();
+        let marked =
+            |name: &str| json!({"metadata": {"name": name, "annotations": {CORDONED: "1"}}});
+        let nodes = json!([marked("n1"), marked("n2"), {"metadata": {"name": "n3"}}]);
+        server.lock().unwrap().put("/api/v1/nodes", list(&nodes));
+        server.lock().unwrap().put("/api/v1/nodes/n2", marked("n2"));
+        uncordon(&api, |name| name == "n1").await.unwrap();
+        assert_eq!(
+            server.lock().unwrap().requests,
+            ["GET /api/v1/nodes", "PATCH /api/v1/nodes/n2"]
+        );
+    }
+}

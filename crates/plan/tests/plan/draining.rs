@@ -1,0 +1,211 @@
+//! Reboots, node rollouts and maintenance.
+
+use khactl_errors::codes;
+use khactl_model::command::{Command, OperationKind as Kind, UpgradeCommand};
+use khactl_model::component::ComponentName::Etcd;
+use khactl_model::state::{OperationState, RecordCommand, TurnCommand};
+use khactl_plan::operation::{RebootSelection, abort, retry_node_rollout};
+
+use crate::engine::begin;
+use crate::fake::FakeCluster;
+use crate::fake_nodes::BROKEN;
+use crate::repair::{problem_text, rounds};
+
+fn with_nodes(max_unavailable: u16) -> FakeCluster {
+    let mut cluster = FakeCluster::at_level(2, 3);
+    cluster.add_nodes(&["n1", "n2", "n3"], max_unavailable);
+    cluster
+}
+
+fn finish(cluster: &mut FakeCluster) {
+    rounds(cluster, 3);
+    cluster.run_until(|cluster| cluster.state.running_operations().next().is_none());
+}
+
+/// cp2 has been told to reboot, and has not done so yet.
+fn told_to_reboot() -> FakeCluster {
+    let mut cluster = begin(Kind::Reboot, 2);
+    cluster.run_until(|cluster| cluster.state.reboot_from("cp2").is_some());
+    cluster
+}
+
+#[test]
+fn a_reboot_selects_its_hosts_and_ends_with_the_one_that_follows_it() {
+    let mut cluster = with_nodes(1);
+    let selection = RebootSelection {
+        if_required: true,
+        follower: "cp2",
+        ..RebootSelection::default()
+    };
+    assert_eq!(cluster.reboot(&selection), Ok(0));
+    cluster.nodes.reboot_required = ["cp1", "cp2", "n2", "n3"].map(str::to_owned).into();
+    cluster.set_maintenance("n3", true);
+    cluster.round();
+    cluster.reboot(&selection).unwrap();
+    cluster.run_until(|cluster| cluster.state.reboot_from("cp1").is_some());
+    assert!(cluster.leader_id != 1 && cluster.etcd_leader != 1 && cluster.state.is_drained(1));
+    finish(&mut cluster);
+    assert_eq!(cluster.nodes.rebooted, ["n2", "cp1", "cp2"]);
+}
+
+#[test]
+fn only_a_cluster_without_redundancy_can_accept_an_interruption() {
+    let hosts = ["cp1".to_owned()];
+    let accepted = RebootSelection {
+        hosts: &hosts,
+        accept_interruption: true,
+        ..RebootSelection::default()
+    };
+    for size in [1, 2] {
+        let mut cluster = FakeCluster::at_level(2, size);
+        assert_eq!(cluster.reboot_all(), Err(codes::INTERRUPTION_NOT_CONFIRMED));
+        cluster.reboot(&accepted).unwrap();
+        finish(&mut cluster);
+        assert_eq!(cluster.nodes.rebooted, hosts);
+    }
+    let faults: [fn(&mut FakeCluster); 4] = [
+        |cluster| cluster.silent = [3].into(),
+        |cluster| cluster.exit("cp3", Etcd, 1),
+        |cluster| cluster.set_maintenance("cp3", true),
+        |cluster| cluster.released_agents = [1].into(),
+    ];
+    for fault in faults {
+        let mut cluster = FakeCluster::at_level(2, 3);
+        fault(&mut cluster);
+        assert_eq!(cluster.reboot(&accepted), Err(codes::REBOOT_UNSAFE));
+    }
+}
+
+#[test]
+fn a_member_does_not_reboot_if_another_has_failed_since_it_was_told_to() {
+    let mut cluster = told_to_reboot();
+    cluster.silent.insert(3);
+    rounds(&mut cluster, 10);
+    assert!(cluster.nodes.rebooted.is_empty());
+    cluster.silent.clear();
+    finish(&mut cluster);
+    assert_eq!(cluster.nodes.rebooted.len(), 3);
+}
+
+#[test]
+fn nothing_restarts_while_an_aborted_reboot_may_still_take_place() {
+    let mut cluster = told_to_reboot();
+    cluster.propose(abort(&cluster.state, 1, "test"));
+    assert_eq!(cluster.restart(Etcd), Err(codes::RESTART_UNSAFE));
+    assert_eq!(cluster.reboot_all(), Err(codes::REBOOT_UNSAFE));
+    cluster.wall_s += 301;
+    cluster.restart(Etcd).unwrap();
+}
+
+#[test]
+fn a_member_that_does_not_reboot_fails_the_operation() {
+    let mut cluster = told_to_reboot();
+    cluster.nodes.command_fails = true;
+    rounds(&mut cluster, 20);
+    assert_eq!(cluster.state.host_in_turn(), Some(2));
+    cluster.wall_s += 301;
+    finish(&mut cluster);
+    assert_eq!(cluster.state.operations[&1].state, OperationState::Failed);
+}
+
+#[test]
+fn a_node_that_does_not_return_keeps_its_turn_until_it_is_removed() {
+    let mut cluster = with_nodes(1);
+    cluster.reboot_all().unwrap();
+    cluster.run_until(|cluster| cluster.state.reboot_from("n1").is_some());
+    cluster.nodes.silent.insert("n1".to_owned());
+    cluster.pass(30_000);
+    rounds(&mut cluster, 5);
+    cluster.wall_s += 601;
+    assert!(problem_text(&cluster, codes::OPERATION_STALLED).contains("n1 is not reporting"));
+    cluster.propose(
+        RecordCommand::Remove {
+            name: "n1".to_owned(),
+        }
+        .into(),
+    );
+    finish(&mut cluster);
+    assert_eq!(cluster.nodes.rebooted, ["n2", "n3", "cp2", "cp3", "cp1"]);
+}
+
+#[test]
+fn a_broken_configuration_stops_at_max_unavailable_and_a_correction_replaces_it() {
+    for (limit, correction) in [(1, "first"), (2, "second")] {
+        let mut cluster = with_nodes(limit);
+        cluster.nodes.configure(BROKEN);
+        rounds(&mut cluster, 20);
+        cluster.wall_s += 301;
+        rounds(&mut cluster, 5);
+        assert_eq!(cluster.nodes.running(BROKEN), usize::from(limit));
+        assert!(problem_text(&cluster, codes::OPERATION_HALTED).contains("n1 is not healthy"));
+        cluster.nodes.configure(correction);
+        finish(&mut cluster);
+        assert_eq!(cluster.nodes.running(correction), 3);
+    }
+}
+
+#[test]
+fn silent_nodes_and_those_in_maintenance_get_a_later_rollout() {
+    let mut cluster = with_nodes(1);
+    cluster.nodes.silent.insert("n1".to_owned());
+    cluster.set_maintenance("n2", true);
+    cluster.nodes.configure("second");
+    finish(&mut cluster);
+    assert_eq!(cluster.nodes.running("second"), 1);
+    cluster.nodes.silent.clear();
+    cluster.set_maintenance("n2", false);
+    finish(&mut cluster);
+    assert_eq!(cluster.nodes.running("second"), 3);
+}
+
+#[test]
+fn an_aborted_rollout_is_reported_and_continues_only_on_request() {
+    let mut cluster = begin(Kind::NodeRollout, 2);
+    cluster.propose(abort(&cluster.state, 1, "test"));
+    finish(&mut cluster);
+    assert_eq!(cluster.nodes.running("second"), 0);
+    assert!(problem_text(&cluster, codes::NODE_ROLLOUT_ABORTED).contains("was aborted"));
+    cluster.propose(retry_node_rollout(&cluster.state).unwrap());
+    finish(&mut cluster);
+    assert_eq!(cluster.nodes.running("second"), 2);
+}
+
+#[test]
+fn the_node_bundle_changes_only_when_an_upgrade_is_finalized() {
+    let bundle = |cluster: &FakeCluster| cluster.spec.nodes.clone().unwrap().bundle;
+    let mut emulating = with_nodes(1);
+    emulating.propose(
+        TurnCommand::SetNextBundle {
+            directory: Some("/next".to_owned()),
+        }
+        .into(),
+    );
+    emulating.propose(crate::upgrading::begin("3.5.40", true));
+    finish(&mut emulating);
+    assert_eq!(bundle(&emulating), "/nodes");
+    for (command, expected) in [
+        (UpgradeCommand::Finalize, "/next"),
+        (UpgradeCommand::RollBack { why: String::new() }, "/nodes"),
+    ] {
+        let mut cluster = emulating.clone();
+        cluster.propose(Command::Upgrade(command));
+        finish(&mut cluster);
+        assert_eq!(bundle(&cluster), expected);
+        assert_eq!(cluster.state.nodes.next_bundle, None);
+    }
+}
+
+#[test]
+fn members_in_maintenance_give_up_their_roles_unless_none_is_left() {
+    let mut cluster = FakeCluster::at_level(2, 3);
+    for (name, leader, drained) in [
+        ("cp1", 2, [true, false, false]),
+        ("cp2", 3, [true, true, false]),
+        ("cp3", 3, [false; 3]),
+    ] {
+        cluster.set_maintenance(name, true);
+        rounds(&mut cluster, 5);
+        assert_eq!([cluster.leader_id, cluster.etcd_leader], [leader; 2]);
+        assert_eq!([1, 2, 3].map(|id| cluster.state.is_drained(id)), drained);
+    }
+}
