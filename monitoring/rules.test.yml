@@ -16,6 +16,43 @@ tests:
               description: Prometheus cannot scrape the agent at cp1.
               runbook_url: docs/runbooks.md#khactlhostdown
 
+  - name: KhactlHostDown skips only the host in maintenance
+    interval: 15s
+    input_series:
+      - {series: 'up{cluster="prod", job="khactl", instance="a1"}', values: 1 0x80}
+      - {series: 'up{cluster="prod", job="khactl", instance="a2"}', values: 1 0x80}
+      - {series: 'khactl_host_info{cluster="prod", instance="a1", host="cp1"}', values: 1 stale}
+      - {series: 'khactl_host_info{cluster="prod", instance="a2", host="cp2"}', values: 1 stale}
+      - {series: 'khactl_host_planned_downtime{cluster="prod", instance="a3", host="cp1"}', values: 1x80}
+      - {series: 'khactl_host_planned_downtime{cluster="prod", instance="a3", host="cp2"}', values: 0x80}
+    alert_rule_test:
+      - alertname: KhactlHostDown
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: prod, job: khactl, instance: a2}
+            exp_annotations:
+              summary: A control-plane host is down
+              description: Prometheus cannot scrape the agent at a2.
+              runbook_url: docs/runbooks.md#khactlhostdown
+
+  - name: KhactlNodesUnavailable fires alone, and not for maintenance
+    interval: 15s
+    input_series:
+      - {series: 'khactl_nodes{cluster="prod", instance="cp1", state="silent"}', values: 2x60}
+      - {series: 'khactl_nodes{cluster="prod", instance="cp1", state="maintenance"}', values: 1x60}
+      - {series: 'khactl_problems{cluster="prod", instance="cp1", code="KHA4501"}', values: 2x60}
+    alert_rule_test:
+      - alertname: KhactlProblem
+        eval_time: 12m
+      - alertname: KhactlNodesUnavailable
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: prod, state: silent}
+            exp_annotations:
+              summary: Nodes are unavailable
+              description: At least one node has been silent for five minutes.
+              runbook_url: docs/runbooks.md#khactlnodesunavailable
+
   - name: KhactlNoLeader fires
     interval: 1m
     input_series:

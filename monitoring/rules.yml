@@ -3,8 +3,14 @@
 groups:
   - name: khactl
     rules:
+      # The targets in maintenance or rebooting in their turn. A host that is down has only its past series to name it.
+      - record: khactl:planned_downtime
+        expr: |
+          last_over_time(khactl_host_info[7d])
+          and on (cluster, host) max_over_time(khactl_host_planned_downtime[1m]) == 1
+
       - alert: KhactlHostDown
-        expr: up{job="khactl"} == 0
+        expr: up{job="khactl"} == 0 unless on (cluster, instance) khactl:planned_downtime
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -76,7 +82,7 @@ groups:
           runbook_url: docs/runbooks.md#khactlbalancernearlimit
 
       - alert: KhactlComponentCrashLooping
-        expr: increase(khactl_component_exits_total[15m]) >= 3
+        expr: increase(khactl_component_exits_total[15m]) >= 3 unless on (cluster, instance) khactl:planned_downtime
         labels: {severity: warning}
         annotations:
           summary: A component keeps exiting
@@ -86,6 +92,7 @@ groups:
       - alert: KhactlComponentNotReady
         expr: |
           khactl_component_ready == 0
+          unless on (cluster, instance) khactl:planned_downtime
           unless increase(khactl_component_exits_total[15m]) >= 3
           unless on (cluster) max by (cluster) (khactl_etcd_has_leader) == 0
         for: 5m
@@ -185,6 +192,16 @@ groups:
           description: The last drill could not restore the newest backup.
           runbook_url: docs/runbooks.md#khactldrillfailed
 
+      # The one-minute window bridges a change of leader.
+      - alert: KhactlNodesUnavailable
+        expr: max by (cluster, state) (max_over_time(khactl_nodes{state=~"silent|not-ready"}[1m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Nodes are unavailable
+          description: At least one node has been {{ $labels.state }} for five minutes.
+          runbook_url: docs/runbooks.md#khactlnodesunavailable
+
       # Everything else that `khactl status` reports. The one-minute window bridges a change of leader.
       - alert: KhactlProblem
         expr: |
@@ -192,6 +209,10 @@ groups:
           unless on (cluster, code) (
             max_over_time(khactl_problems{code=~"KHA(30..|31..|3290|3297)"}[1m])
             and on (cluster) ALERTS{alertstate="firing", alertname=~"Khactl(HostDown|NoLeader|EtcdNoLeader|EtcdAlarm|VipNotHeld|Component.+)"}
+          )
+          unless on (cluster, code) (
+            max_over_time(khactl_problems{code=~"KHA450[12]"}[1m])
+            and on (cluster) ALERTS{alertstate="firing", alertname="KhactlNodesUnavailable"}
           )
         for: 10m
         labels: {severity: warning}

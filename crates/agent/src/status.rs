@@ -6,6 +6,7 @@ pub(crate) mod events;
 mod keys;
 pub(crate) mod logs;
 pub(crate) mod metrics;
+pub(crate) mod nodes;
 pub(crate) mod overview;
 pub(crate) mod redaction;
 pub(crate) mod support;

@@ -17,7 +17,9 @@ use tokio::task::JoinSet;
 use crate::{Api, ApiError};
 use backend::{Backend, Target};
 
-pub use advice::{hosts_without_node, no_addons, node_restriction_dropped, routes_to_endpoints};
+pub use advice::{
+    hosts_without_node, ignored_policies, no_addons, node_restriction_dropped, routes_to_endpoints,
+};
 pub use rollout::Rollouts;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -121,7 +123,7 @@ fn unavailable(service: &Value) -> Option<Problem> {
         "the APIService {name} is unavailable ({reason}): discovery is incomplete, and deleted namespaces stay Terminating"
     );
     let advice = format!(
-        "check the Pods behind the Service {}, and that every control-plane host is a Ready node; if it is no longer needed: `kubectl delete apiservice {name}`",
+        "check the Pods behind the Service {}, and that every control-plane host reaches the pod network; if it is no longer needed: `kubectl delete apiservice {name}`",
         backend.service()
     );
     Some(Problem {
@@ -153,7 +155,7 @@ fn unreachable(host: &str, backend: &Backend, address: SocketAddr, why: &str) ->
         backend.user
     );
     let advice = format!(
-        "make {host} a node: run the command from `khactl token create --role worker` there with `--node-name {host}`, and with the kubelet's --node-ip and --register-with-taints=node-role.kubernetes.io/control-plane:NoSchedule set. If it is one, check kube-proxy and the network plug-in there. docs/workers.md has an alternative"
+        "with spec.nodes, check the node problems of {host}, kube-proxy, and that no firewall blocks the pod network (8472/udp for the built-in one). Otherwise make {host} a node: run the command from `khactl token create --role worker` there with `--node-name {host}`, and with the kubelet's --node-ip and --register-with-taints=node-role.kubernetes.io/control-plane:NoSchedule set. If it is one, check kube-proxy and the network plug-in there. docs/workers.md has an alternative"
     );
     Problem {
         subject: format!("Service {service}:{}", backend.port),

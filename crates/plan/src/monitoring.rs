@@ -2,5 +2,7 @@
 
 pub mod alerts;
 pub mod causes;
+pub mod downtime;
 pub mod events;
 pub mod examined;
+pub mod nodes;

@@ -9,6 +9,8 @@ mod receivers;
 use khactl_model::state::Host;
 use khactl_model::status::ClusterStatus;
 use khactl_plan::monitoring::alerts::Ledger;
+use khactl_plan::monitoring::downtime;
+use khactl_plan::monitoring::nodes::Coverage;
 use khactl_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +81,7 @@ async fn run(member: &Member) {
             // Gathered first, so that the status has the result of every check that counts as done.
             let examined =
                 examined::gather(member, spec.backup.is_some(), boot_ms - roles_since_ms);
-            let status = status(member, leading, !receivers.ids().is_empty()).await;
+            let (status, nodes) = status(member, leading, !receivers.ids().is_empty()).await;
             // A deposed leader has discarded its observations.
             if leading && !member.cluster.raft_view().leading {
                 continue;
@@ -94,7 +96,11 @@ async fn run(member: &Member) {
                 member.monitoring.alerts.send_modify(|ledger| {
                     let events = ledger.observe(
                         &status,
-                        |problem| examined.covers(problem),
+                        |problem| {
+                            examined.covers(problem)
+                                && nodes.covers(problem)
+                                && !downtime::is_rebooting(&state, &problem.host, now_ms)
+                        },
                         i64::from(spec.alerts.after_seconds) * 1_000,
                         now_ms,
                     );
@@ -177,9 +183,9 @@ async fn follow_sender(member: &Member) -> Sender {
     Sender::ThisHost
 }
 
-/// The problems that `khactl status` would show. The trial write is made only for receivers.
-async fn status(member: &Member, leading: bool, tries_write: bool) -> ClusterStatus {
-    let mut status = cluster_status::local(member);
+/// The problems that `khactl status` would show, except those of planned downtime. The trial write is made only for receivers.
+async fn status(member: &Member, leading: bool, tries_write: bool) -> (ClusterStatus, Coverage) {
+    let (mut status, coverage) = cluster_status::with_coverage(member);
     if leading {
         if tries_write && let Ok(json) = cluster_status::to_json(&status) {
             status =
@@ -188,5 +194,9 @@ async fn status(member: &Member, leading: bool, tries_write: bool) -> ClusterSta
     } else if status.leader.take().is_some() {
         status.problems.push(overview::no_leader());
     }
+    let (state, now_ms) = (member.cluster.state(), time::wall_ms());
     status
+        .problems
+        .retain(|problem| !downtime::mutes(&state, problem, now_ms));
+    (status, coverage)
 }

@@ -227,6 +227,16 @@ impl Peer for PeerService {
         ))
     }
 
+    async fn list_nodes(
+        &self,
+        request: Request<v1::ListNodesRequest>,
+    ) -> Result<Response<v1::ListNodesResponse>, Status> {
+        self.caller(&request)?;
+        Ok(Response::new(crate::status::nodes::list_here(
+            &self.member,
+        )?))
+    }
+
     type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogChunk, Status>> + Send>>;
 
     async fn logs(

@@ -8,6 +8,8 @@ use khactl_model::command::OperationKind;
 use khactl_model::state::Key;
 use khactl_model::status::{BackupStatus, ClusterStatus};
 use khactl_pki::ServiceAccountKeys;
+use khactl_plan::monitoring::downtime;
+use khactl_plan::monitoring::nodes::Coverage;
 
 use crate::error::{AgentError, problem};
 use crate::state::agent::Agent;
@@ -15,11 +17,16 @@ use crate::state::leader_status;
 use crate::state::member::Member;
 use crate::state::new_leader::{COLLECT_MS, await_first_reports};
 use crate::status::overview::{View, overview};
-use crate::status::{keys, workloads};
+use crate::status::{keys, nodes, workloads};
 use crate::time;
 
 /// The status as this host sees it; on the leader that is the cluster's.
 pub(crate) fn local(member: &Member) -> ClusterStatus {
+    with_coverage(member).0
+}
+
+/// Like [`local`], with what that status cannot show of the nodes.
+pub(crate) fn with_coverage(member: &Member) -> (ClusterStatus, Coverage) {
     let state = member.cluster.state();
     let raft = member.cluster.raft_view();
     let now_ms = time::boot_ms();
@@ -110,8 +117,12 @@ pub(crate) fn local(member: &Member) -> ClusterStatus {
             time::wall_ms(),
         );
     }
+    let coverage = spec
+        .filter(|_| raft.leading)
+        .map(|spec| nodes::view(&spec, &state, &member.nodes.borrow()).describe(&mut status));
+    downtime::describe(&mut status, &state, time::wall_ms());
     khactl_plan::monitoring::causes::sort(&mut status.problems);
-    status
+    (status, coverage.unwrap_or_default())
 }
 
 /// The status of a host that cannot run as a member.

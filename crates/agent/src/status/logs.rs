@@ -57,8 +57,8 @@ pub(crate) async fn read(
     // khad writes to standard error, which is the journal unless whoever started it redirected it to this file.
     let file = logs::path(&config.log_dir, name);
     if name == AGENT && !tokio::fs::try_exists(file).await.unwrap_or(false) {
-        let entries =
-            journal::Reader::start(lines, since, request.follow).map_err(|e| no_journal(&e))?;
+        let entries = journal::Reader::start(AGENT, lines, since, request.follow)
+            .map_err(|e| no_journal(&e))?;
         return Ok(Box::pin(futures::stream::try_unfold(entries, next_entry)));
     }
     // Start following before reading the tail, so that a line may be duplicated but is never lost.

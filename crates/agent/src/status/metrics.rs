@@ -7,6 +7,8 @@ use khactl_model::metrics::{self as m, Metric};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, DrillResult, OperationState};
 use khactl_plan::LEASE_PEER_TIMEOUT_MS;
+use khactl_plan::monitoring::downtime;
+use khactl_plan::monitoring::nodes::{NodesView, STATES, summarize};
 use khactl_proto::v1;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TextEncoder};
 use std::collections::BTreeMap;
@@ -124,6 +126,12 @@ pub(crate) fn render(
         if let Some(spec) = spec {
             out.set(m::VIP_ADDRESSES, float(spec.vip.addresses.len()));
             out.set(m::LEASE_DURATION, seconds(spec.vip.lease_ms().into()));
+            if member.cluster.raft_view().leading {
+                nodes(
+                    &mut out,
+                    &super::nodes::view(spec, &state, &member.nodes.borrow()),
+                );
+            }
             if state.runs_etcd() {
                 backups(&mut out, spec, &state, member.shipped_until_ms());
             }
@@ -163,6 +171,27 @@ fn agent(out: &mut Samples, member: &Member, state: &ClusterState) {
             out.with(m::CERTIFICATE_EXPIRY, &[&name], float(not_after_s));
         }
     }
+}
+
+fn nodes(out: &mut Samples, view: &NodesView<'_>) {
+    for name in view.state.hosts.keys() {
+        out.with(
+            m::HOST_DOWNTIME,
+            &[name],
+            downtime::is_planned(view.state, name, view.wall_ms),
+        );
+    }
+    let all = view.list();
+    for state in STATES {
+        out.with(
+            m::NODES,
+            &[state],
+            float(all.iter().filter(|node| node.state == state).count()),
+        );
+    }
+    let summary = summarize(all);
+    out.set(m::NODES_UP_TO_DATE, summary.up_to_date);
+    out.set(m::NODES_REBOOT_REQUIRED, summary.reboot_required);
 }
 
 fn host(out: &mut Samples, report: &HostReport) {

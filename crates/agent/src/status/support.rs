@@ -3,23 +3,28 @@
 use futures::future::join_all;
 use khactl_errors::chain;
 use khactl_model::component::ComponentName;
+use khactl_model::nodes::NodeStatus;
+use khactl_plan::monitoring::nodes::keep_urgent;
 use khactl_plan::redact::Redactor;
 use khactl_proto::v1;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{cluster_status, events, redaction};
+use super::{cluster_status, events, nodes, redaction};
 use crate::config::Config;
 use crate::state::agent::Agent;
 use crate::state::member::Member;
 
 const LINES: usize = 2_000;
-/// Six logs from each of nine hosts and five other files stay below 20 MiB.
+/// A host's ten files fit into one gRPC message of 4 MiB.
 const FILE_BYTES_MAX: usize = 340 * 1024;
 /// How many of the newest events and operations fit into a file.
 const EVENTS: u32 = 250;
 const OPERATIONS: usize = 20;
+/// How many nodes fit into a file.
+const NODES: usize = 400;
+const NODE_FILE: &str = "node.json";
 const PEER_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn add(bundle: &mut v1::SupportFilesResponse, path: String, text: &str) {
@@ -51,21 +56,37 @@ pub(crate) async fn of_host(config: &Config, redactor: Arc<Redactor>) -> v1::Sup
     logs(config, &ComponentName::ALL, redactor).await
 }
 
-/// The logs of khad and of these components.
+/// The logs of khad and of these components, and the files of a node.
 async fn logs(
     config: &Config,
     components: &[ComponentName],
     redactor: Arc<Redactor>,
 ) -> v1::SupportFilesResponse {
     let mut bundle = v1::SupportFilesResponse::default();
-    for name in components.iter().map(|name| name.as_str()).chain(["khad"]) {
+    let mut names: Vec<&str> = components.iter().map(|name| name.as_str()).collect();
+    names.extend(["khad", "kubelet", "containerd"]);
+    let node = nodes::describe_local(config).await;
+    // Its log matters most when it does not answer.
+    if node.is_some() || khactl_host::logs::path(&config.log_dir, "containerd").exists() {
+        names.push("khanode");
+    }
+    if let Some((node, report)) = node.filter(|(node, _)| !node.cluster_id.is_empty()) {
+        let json =
+            serde_json::json!({"name": node.name, "cluster_id": node.cluster_id, "report": report});
+        add(
+            &mut bundle,
+            format!("hosts/{}/{NODE_FILE}", config.host_name),
+            &redactor.json(&json.to_string()),
+        );
+    }
+    for name in names {
         let log = if khactl_host::logs::path(&config.log_dir, name).exists() {
             let lines = khactl_host::logs::tail(&config.log_dir, name, LINES, None).await;
             lines
-                .map(|lines| lines.join("\n") + "\n")
+                .map(|lines| without_containers(&lines))
                 .map_err(|error| chain(&error))
-        } else if name == "khad" {
-            super::logs::journal::tail(LINES).await
+        } else if matches!(name, "khad" | "khanode") {
+            super::logs::journal::tail(name, LINES).await
         } else {
             continue;
         };
@@ -73,6 +94,38 @@ async fn logs(
         add_log(&mut bundle, path, log, &redactor).await;
     }
     bundle
+}
+
+/// When a container fails to start, the kubelet logs its command and environment, whose values the redactor does not know.
+fn without_containers(lines: &[String]) -> String {
+    let mut text = String::new();
+    for line in lines {
+        match line.split_once("&Container{") {
+            Some((before, _)) => text.extend([before, "[redacted]\n"]),
+            None => text.extend([line.as_str(), "\n"]),
+        }
+    }
+    text
+}
+
+async fn add_nodes(bundle: &mut v1::SupportFilesResponse, member: &Member) {
+    match nodes::list(member).await {
+        Ok(answer) => {
+            let mut all: Vec<NodeStatus> = serde_json::from_str(&answer.json).unwrap_or_default();
+            if all.len() > NODES {
+                bundle
+                    .missing
+                    .push(format!("nodes.json: all but the {NODES} most urgent nodes"));
+                keep_urgent(&mut all, NODES);
+            }
+            add(
+                bundle,
+                "nodes.json".to_owned(),
+                &serde_json::json!(all).to_string(),
+            );
+        }
+        Err(error) => bundle.missing.push(format!("nodes.json: {}", error.cause)),
+    }
 }
 
 /// Everything that can be reached from this host, which need not be a running member.
@@ -118,7 +171,11 @@ pub(crate) async fn of_cluster(agent: &Agent) -> v1::SupportFilesResponse {
                 let theirs = theirs.into_inner();
                 // An older agent removes less.
                 for (path, text) in theirs.files {
-                    add_log(&mut bundle, path, Ok(text), &log_redactor).await;
+                    if path.ends_with(NODE_FILE) {
+                        add(&mut bundle, path, &log_redactor.json(&text));
+                    } else {
+                        add_log(&mut bundle, path, Ok(text), &log_redactor).await;
+                    }
                 }
                 bundle.missing.extend(theirs.missing);
             }
@@ -131,6 +188,9 @@ pub(crate) async fn of_cluster(agent: &Agent) -> v1::SupportFilesResponse {
                 .missing
                 .push(format!("the logs of {}: it did not answer", host.name)),
         }
+    }
+    if !state.nodes.records.is_empty() {
+        add_nodes(&mut bundle, &member).await;
     }
     for (path, json) in documents {
         add(&mut bundle, path.to_owned(), &redactor.json(&json));
@@ -181,4 +241,21 @@ async fn documents(member: &Member) -> [(&'static str, String); 4] {
             .unwrap_or_default(),
         ),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_logged_container_loses_its_environment() {
+        let lines = [
+            "started",
+            "container &Container{Env:[]EnvVar{EnvVar{Name:DB,Value:c4nary}}} start failed",
+        ];
+        assert_eq!(
+            without_containers(&lines.map(str::to_owned)),
+            "started\ncontainer [redacted]\n"
+        );
+    }
 }

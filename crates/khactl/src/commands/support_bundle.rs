@@ -18,7 +18,7 @@ use crate::output::{Output, warn};
 use crate::refusal::failure;
 use crate::timestamp;
 
-/// The agent keeps the files below this, even before compression.
+/// After compression. The files of nine hosts are at most 30 MiB of text.
 const BYTES_MAX: usize = 20 << 20;
 const CONTEXT: &str = "create a support bundle";
 

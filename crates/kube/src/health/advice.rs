@@ -1,12 +1,13 @@
 //! Advisories about workloads: nothing has failed yet.
 
 use khactl_errors::codes;
-use khactl_model::spec::{ClusterSpec, Mode};
+use khactl_model::spec::{ClusterSpec, ControlPlaneNodes, Mode, PodNetwork};
 use khactl_model::state::{Host, Role};
 use khactl_model::status::Problem;
 
 use super::problem;
 use crate::node::Node;
+use crate::{Api, ApiError};
 
 /// Whether the API servers call a Service's Pods directly instead of its cluster IP.
 pub fn routes_to_endpoints(spec: &ClusterSpec) -> bool {
@@ -24,7 +25,11 @@ pub fn hosts_without_node<'a>(
     hosts: impl Iterator<Item = &'a Host>,
     nodes: &[Node],
 ) -> Vec<Problem> {
-    if nodes.is_empty() || routes_to_endpoints(spec) {
+    // The node agents of such hosts have problems of their own.
+    let managed = spec.nodes.as_ref().is_some_and(|own| {
+        own.control_plane != ControlPlaneNodes::None || own.network == PodNetwork::Builtin
+    });
+    if managed || nodes.is_empty() || routes_to_endpoints(spec) {
         return Vec::new();
     }
     let is_node = |host: &Host| {
@@ -43,6 +48,35 @@ pub fn hosts_without_node<'a>(
             problem(codes::HOST_NOT_A_NODE, &host.name, text.to_owned(), advice.to_owned())
         })
         .collect()
+}
+
+/// The advisory for NetworkPolicies on the built-in network.
+pub async fn ignored_policies(api: &Api, spec: &ClusterSpec) -> Result<Vec<Problem>, ApiError> {
+    if spec
+        .nodes
+        .as_ref()
+        .is_none_or(|nodes| nodes.network != PodNetwork::Builtin)
+    {
+        return Ok(Vec::new());
+    }
+    let list = api
+        .get("/apis/networking.k8s.io/v1/networkpolicies?limit=1")
+        .await?;
+    let first = &list["items"][0]["metadata"];
+    let (Some(namespace), Some(name)) = (first["namespace"].as_str(), first["name"].as_str())
+    else {
+        return Ok(Vec::new());
+    };
+    let text = format!(
+        "the NetworkPolicy {namespace}/{name} has no effect: the built-in network enforces none"
+    );
+    let advice = "do not rely on it for isolation; that takes a cluster with `network: none` in spec.nodes, and a plug-in such as Calico or Cilium";
+    Ok(vec![problem(
+        codes::NODE_STATUS_POLICY_IGNORED,
+        "",
+        text,
+        advice.to_owned(),
+    )])
 }
 
 /// `extraArgs` replaces khactl's list of admission plug-ins instead of adding to it.

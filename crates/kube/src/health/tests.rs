@@ -106,6 +106,7 @@ fn a_host_that_is_no_ready_node_gets_an_advisory_once_there_are_nodes() {
         "apiServer: {extraArgs: {enable-aggregator-routing: 'true'}}",
         "",
     );
+    let managed = spec("v1.34.3", "", "nodes: {bundle: /n}");
     let state = state(&plain);
     let worker = node("w1", &[], "True");
     for (spec, nodes, count) in [
@@ -117,6 +118,7 @@ fn a_host_that_is_no_ready_node_gets_an_advisory_once_there_are_nodes() {
             vec![node("cp1.example.org", &["10.0.0.11"], "True")],
             0,
         ),
+        (&managed, vec![worker.clone()], 0),
         (&routed, vec![worker], 0),
     ] {
         assert_eq!(
@@ -147,4 +149,29 @@ fn a_spec_that_drops_node_restriction_or_lacks_addons_gets_an_advisory() {
         no_addons(&spec("v1.34.3", "", "addons: {coredns: {enabled: false}}")),
         None
     );
+}
+
+#[tokio::test]
+async fn a_network_policy_gets_an_advisory_only_on_the_builtin_network() {
+    let policy = json!({"metadata": {"namespace": "shop", "name": "deny"}});
+    for (network, items, count) in [
+        ("builtin", json!([policy]), 1),
+        ("builtin", json!([]), 0),
+        ("none", json!([policy]), 0),
+    ] {
+        let (api, server) = crate::fake::start();
+        server.lock().unwrap().put(
+            "/apis/networking.k8s.io/v1/networkpolicies",
+            json!({"items": items}),
+        );
+        let spec = spec(
+            "v1.34.3",
+            "",
+            &format!("nodes: {{bundle: /n, network: {network}}}"),
+        );
+        assert_eq!(
+            codes(ignored_policies(&api, &spec).await),
+            vec!["KHA4508"; count]
+        );
+    }
 }

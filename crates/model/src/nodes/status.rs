@@ -12,7 +12,7 @@ pub struct NodesSummary {
     /// Those that run the spec's bundle and configuration.
     pub up_to_date: u32,
     pub reboot_required: u32,
-    /// The first nodes whose state is not `ready`.
+    /// The most urgent nodes whose state is not `ready`.
     pub troubled: Vec<NodeStatus>,
 }
 
@@ -23,7 +23,8 @@ pub struct NodeStatus {
     pub address: String,
     /// `node` or `control-plane`.
     pub role: String,
-    /// `ready`, `not-ready`, `joining`, `silent`, `draining`, `updating`, `rebooting`, `maintenance` or `removing`.
+    /// `ready`, `not-ready`, `joining`, `silent`, `draining`, `updating`, `rebooting`, `maintenance` or `removing`; `unknown` while
+    /// a new leader lacks its report or its Node.
     pub state: String,
     /// See [`NodesSummary::ready`].
     pub ready: bool,

@@ -195,6 +195,7 @@ impl Ledger {
                 code, host, text, ..
             } = &alert.problem;
             let silent = !is_of_backup_host(code)
+                && !status.maintenance.contains(host)
                 && status
                     .hosts
                     .iter()

@@ -14,6 +14,8 @@ enum Layer {
     ApiServer,
     Controller,
     Availability,
+    NodeAgent,
+    Node,
     Workload,
     /// Webhooks and APIServices, which workloads serve.
     Extension,
@@ -58,7 +60,9 @@ fn layer(problem: &Problem) -> Layer {
         | codes::KEYS_NOT_ROTATED
         | codes::RESTART_PENDING
         | codes::LOOPBACK_EXPIRES => Layer::Overdue,
-        codes::EVEN_HOSTS => Layer::Redundancy,
+        codes::EVEN_HOSTS | codes::NODE_STATUS_REDUNDANCY => Layer::Redundancy,
+        codes::NODE_STATUS_NOT_READY => Layer::Node,
+        code if super::nodes::is_node_code(code) => Layer::NodeAgent,
         _ => match problem.subject.as_str() {
             "etcd" => Layer::Etcd,
             "kube-apiserver" => Layer::ApiServer,
@@ -89,6 +93,8 @@ mod tests {
             (codes::CRASH_LOOP, "etcd"),
             (codes::COMPONENT_NOT_READY, "kube-apiserver"),
             (codes::HOST_DEGRADED, ""),
+            (codes::NODE_STATUS_UNREACHED, ""),
+            (codes::NODE_STATUS_NOT_READY, ""),
             (codes::TARGET_FAILING, "hosts@cp2"),
             (codes::BACKUP_OVERDUE, ""),
         ]

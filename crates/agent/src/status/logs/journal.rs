@@ -1,4 +1,4 @@
-//! Reads khad's log from the systemd journal. A child process does the reading, so a hung disk does not block khad.
+//! Reads an agent's log from the systemd journal. A child process does the reading, so a hung disk does not block khad.
 
 use khactl_host::logs::LINES_MAX;
 use serde_json::Value;
@@ -19,13 +19,18 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn start(lines: usize, since: Option<SystemTime>, follow: bool) -> io::Result<Self> {
+    pub(super) fn start(
+        unit: &str,
+        lines: usize,
+        since: Option<SystemTime>,
+        follow: bool,
+    ) -> io::Result<Self> {
         let since = since.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         // Given both limits, some versions of journalctl print the first lines instead of the last.
         let seek = since.filter(|_| lines >= LINES_MAX);
         let mut child = Command::new("journalctl")
+            .arg(format!("--unit={unit}"))
             .args([
-                "--unit=khad",
                 "--quiet",
                 "--all",
                 "--output=json",
@@ -64,9 +69,9 @@ impl Reader {
 }
 
 /// The last lines, or why they cannot be read.
-pub(crate) async fn tail(lines: usize) -> Result<String, String> {
+pub(crate) async fn tail(unit: &str, lines: usize) -> Result<String, String> {
     let read = async {
-        let mut reader = Reader::start(lines, None, false)?;
+        let mut reader = Reader::start(unit, lines, None, false)?;
         let mut text = String::new();
         while let Some(line) = reader.next_line().await? {
             text.push_str(&line);

@@ -11,11 +11,13 @@
  * @typedef {{started_at_ms: number, host_name: string, result: string, duration_ms: number, text: string}} Drill
  * @typedef {{host: ?string, last_full: ?{created_at_ms: number, host_name: string, revision: number}, next_full_at_ms: ?number,
  *   shipped_until_ms: ?number, last_drill: ?Drill}} Backup
+ * @typedef {{total: number, ready: number, up_to_date: number, reboot_required: number,
+ *   troubled: {name: string, address: string, state: string, kubelet_version: string, unschedulable: boolean}[]}} NodesSummary
  * @typedef {{cluster: string, leader: ?string, seen_by: string, endpoint?: string, kubernetes_version?: string, waiting?: string,
  *   vip: {addresses: string[], port: number, holder: ?string}, hosts: Host[], components: Component[],
  *   etcd: {host: string, health?: EtcdHealth}[], problems: Problem[], advisories?: Problem[], operations: Operation[],
  *   upgrade?: {from: {kubernetes: string}, to: {kubernetes: string}, state: string}, backup?: Backup,
- *   certificates: {host: string, name: string, not_after_s: number}[],
+ *   certificates: {host: string, name: string, not_after_s: number}[], nodes?: NodesSummary, maintenance?: string[],
  *   keys?: {name: string, state: string, not_after_s?: number}[]}} Status
  * @typedef {{at_ms: number, host: string, kind: string, message: string, cause: string, actor: string,
  *   duration_ms: ?number}} ClusterEvent
@@ -39,9 +41,9 @@ const UNAUTHORIZED = "The access token is missing or wrong. Open the URL that `k
 /** The states and event kinds of each tone. Any other has the tone `idle`. */
 const TONES = Object.entries({
   ok: ["ready", "done", "passed", "active", "component-ready", "resolved"],
-  info: ["joining", "leaving", "running", "next", "vip-acquired", "leader-elected"],
-  warn: ["degraded", "unknown", "starting", "waiting", "paused", "skipped", "vip-released"],
-  bad: ["silent", "back-off", "failed", "component-exited", "problem"],
+  info: ["joining", "leaving", "running", "next", "vip-acquired", "leader-elected", "draining", "updating", "rebooting", "removing"],
+  warn: ["degraded", "unknown", "starting", "waiting", "paused", "skipped", "vip-released", "maintenance"],
+  bad: ["silent", "not-ready", "back-off", "failed", "component-exited", "problem"],
 });
 
 /** @type {Source<Status>} */
@@ -159,6 +161,7 @@ function health(status) {
   if (!status.cluster) return ["Not a cluster member", "idle"];
   if (!status.leader) return ["No quorum", "bad"];
   if (status.problems.length) return [counted(status.problems.length, "problem"), "bad"];
+  if (status.nodes && status.nodes.ready < status.nodes.total) return [`${status.nodes.ready} of ${status.nodes.total} nodes ready`, "warn"];
   const ready = status.hosts.filter((host) => host.state === "ready").length;
   return ready < status.hosts.length ? [`${ready} of ${status.hosts.length} hosts ready`, "warn"] : ["Healthy", "ok"];
 }
@@ -206,6 +209,7 @@ function hostCard(host, status) {
     status.vip.holder === host.name && el("span.badge.vip", "VIP"),
     status.leader === host.name && el("span.badge", "Raft leader"),
     etcd?.is_leader && el("span.badge", "etcd leader"),
+    status.maintenance?.includes(host.name) && el("span.badge", "maintenance"),
     state(host.state),
   );
   const identity = detail(host.address, host.role, host.version && `khad ${host.version}`);
@@ -213,6 +217,20 @@ function hostCard(host, status) {
   const membership = detail(`Raft ${host.raft}`, host.etcd !== "absent" && `etcd ${host.etcd}`, database);
   const rows = components.length ? components.map(componentRow) : [el("p.component.muted", "No components reported")];
   return el(`article.card.host.${toneOf(host.state)}`, el("div.note", title, identity, membership), ...rows);
+}
+
+/** @param {NodesSummary} [summary] */
+function showNodes(summary) {
+  byId("node-section").hidden = !summary;
+  if (!summary) return;
+  const { total, ready, up_to_date: current, reboot_required: reboots, troubled } = summary;
+  const rows = troubled.map((node) => [node.name, node.address, [state(node.state), detail(node.unschedulable && "cordoned")], node.kubelet_version]);
+  const counts = detail(`${current} up to date`, reboots > 0 && `${reboots} to reboot`, "`khactl node list` shows all");
+  show(
+    "nodes",
+    el("div.note", state(`${ready} of ${counted(total, "node")} ready`, ready < total ? "warn" : "ok"), counts),
+    rows.length > 0 && table(["Node", "Address", "State", "Kubelet"], rows, ""),
+  );
 }
 
 /** The periods in which a host held the VIP. A lost host reports no release, so the next acquisition ends its period.
@@ -353,6 +371,7 @@ function render() {
   showCluster(status);
   showProblems(status);
   show("hosts", ...status.hosts.map((host) => hostCard(host, status)), !status.hosts.length && el("div.card", note("No hosts")));
+  showNodes(status.nodes);
   showTimeline(status);
   showOperations(status);
   show("backups", backupFacts(status.backup));

@@ -8,6 +8,7 @@ use khactl_model::facts::{ComponentState, NOT_STARTED, UnexpectedExits};
 use khactl_model::status::{ClusterStatus, OperationStatus, Problem};
 
 use super::backup;
+use crate::commands::node_list;
 use crate::failure::code_suffix;
 use crate::output::table;
 use crate::timespan;
@@ -22,6 +23,11 @@ pub(super) fn render(status: &ClusterStatus, now: Timestamp) -> String {
         without_vip(status),
         waiting(status),
         components(status),
+        status
+            .nodes
+            .as_ref()
+            .map(node_list::summary)
+            .unwrap_or_default(),
         backup::render(status.backup.as_ref(), now),
         crashes(status),
         operations(&status.operations, now),
@@ -209,10 +215,12 @@ fn state(state: ComponentState) -> &'static str {
 }
 
 fn operations(operations: &[OperationStatus], now: Timestamp) -> String {
-    // A restart or rollout that has failed matters only until the next one.
+    // A restart, reboot or rollout that has failed matters only until the next one.
     let outdated = |operation: &OperationStatus| {
-        matches!(operation.kind.as_str(), "restart" | "rollout")
-            && operation.state == "failed"
+        matches!(
+            operation.kind.as_str(),
+            "restart" | "rollout" | "reboot" | "node-rollout"
+        ) && operation.state == "failed"
             && operations
                 .iter()
                 .any(|later| later.kind == operation.kind && later.id > operation.id)

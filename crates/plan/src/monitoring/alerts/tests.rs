@@ -193,3 +193,18 @@ fn a_backup_alert_continues_on_the_next_backup_host() {
         assert_eq!(settle(ledger, &status(&[]), 620), format!("{key} Resolved"));
     }
 }
+
+#[test]
+fn maintenance_ends_the_alerts_of_a_silent_host() {
+    let mut marked = status(&[]);
+    marked.hosts.push(HostStatus {
+        name: "cp2".into(),
+        state: "silent".into(),
+        ..HostStatus::default()
+    });
+    marked.maintenance.push("cp2".into());
+    assert_eq!(
+        turn(&mut firing(), &marked, 1_000),
+        [("A/cp2".into(), Phase::Resolved)]
+    );
+}

@@ -1,0 +1,40 @@
+//! The codes of the problems and advisories about nodes.
+
+sections! {
+    "KHA45xx: the status of nodes",
+    "`khactl status` shows ten node problems of each code, and counts the rest." {
+        NODE_STATUS_SILENT = "KHA4501",
+            "A node agent has not reported to the leader for 25 s. Its Pods may still run.",
+            "Check that the host is up and reaches the members on 9443/tcp, and see `journalctl -u khanode` there. If it is \
+             permanently lost, run `khactl remove HOST`.";
+        NODE_STATUS_NOT_READY = "KHA4502",
+            "A node agent reports, but its kubelet, containerd or network is unhealthy, or its Node is missing or not Ready.",
+            "See `kubectl describe node NAME`, and `journalctl -u khanode` and `/var/log/khactl/kubelet.log` on the host. With \
+             `network: none`, a Node is not Ready until you install a network plug-in.";
+        NODE_STATUS_AGENT_PROBLEM = "KHA4503",
+            "A node agent reports a problem that has no code for nodes in the leader's release.",
+            "Follow the advice in the message, and see `journalctl -u khanode` on the host.";
+        NODE_STATUS_CERTIFICATE = "KHA4504",
+            "A node's certificate expires within 30 days, or has expired. The node agent should have renewed it.",
+            "Check the host's clock, and see `journalctl -u khanode` there. If a CA expires, [rotate it](certificates.md).";
+        NODE_STATUS_AGENT_TOO_OLD = "KHA4505",
+            "A node agent is more than one release behind the leader.",
+            "Upgrade the khactl package on that host.";
+        NODE_STATUS_NO_BUNDLE = "KHA4506",
+            "The leader lacks the bundle in `spec.nodes.bundle`. Nodes keep running, but none can join or be updated.",
+            "The leader fetches it from any member that has it. If none does, run `khactl bundle import` on a member.";
+        NODE_STATUS_UNREACHED = "KHA4507",
+            "The built-in network does not reach a Node's Pods: khactl does not run that Node, or has not accepted its pod ranges.",
+            "Drain and delete the Node. If kubeadm joined it, run `kubeadm reset` there, disable its kubelet and containerd, and join \
+             it with a token from `khactl token create --role node`. Otherwise reboot it, so that it registers again.";
+        NODE_STATUS_POLICY_IGNORED = "KHA4508",
+            "Advisory: a NetworkPolicy exists, but the built-in network enforces none.",
+            "Do not rely on it for isolation. That takes a cluster with `network: none`, and a plug-in such as Calico or Cilium.";
+        NODE_STATUS_MAINTENANCE = "KHA4509",
+            "Advisory: hosts are in maintenance. Their problems raise no alerts.",
+            "Run `khactl maintenance end HOST` when the work is done.";
+        NODE_STATUS_REDUNDANCY = "KHA4510",
+            "A voting member is unavailable for maintenance or a reboot, so the cluster tolerates fewer failures. This raises no alert.",
+            "Bring the host back before you stop another member.";
+    }
+}
