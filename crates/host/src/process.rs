@@ -19,6 +19,7 @@ mod binary;
 mod capabilities;
 pub(crate) mod cgroup;
 mod connections;
+mod name;
 mod record;
 mod slot;
 mod spawn;
@@ -47,6 +48,7 @@ use crate::offload::offload;
 use crate::users;
 
 pub use connections::open_sockets;
+pub use name::ProcessName;
 use record::ExitReason;
 use slot::{Slot, Stop};
 use spawn::Launcher;
@@ -66,8 +68,8 @@ const ETCD_CLIENT_PORT: u16 = 2379;
 
 /// The desired state of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProcessSpec {
-    pub name: ComponentName,
+pub struct ProcessSpec<N = ComponentName> {
+    pub name: N,
     /// The binary, which the caller has just verified.
     pub program: PathBuf,
     /// A digest of all inputs whose change requires a restart.
@@ -97,7 +99,7 @@ pub struct Processes(Arc<Inner>);
 
 struct Inner {
     launcher: Launcher,
-    slots: BTreeMap<ComponentName, Slot>,
+    slots: BTreeMap<ProcessName, Slot>,
     changes: watch::Sender<u64>,
     watchers: Mutex<JoinSet<()>>,
     /// Set at host shutdown to reject further starts.
@@ -116,15 +118,26 @@ impl Processes {
     /// Opens the records below `state_dir`; components will log into `log_dir`. Call
     /// [`Self::adopt_all`] before anything else.
     pub async fn open(state_dir: &Path, log_dir: &Path) -> Result<Self, HostError> {
+        Self::open_for(
+            &ComponentName::ALL.map(ProcessName::from),
+            state_dir,
+            log_dir,
+        )
+        .await
+    }
+
+    /// Like `open`, for these processes only. Other methods panic on any other name.
+    pub async fn open_for(
+        names: &[ProcessName],
+        state_dir: &Path,
+        log_dir: &Path,
+    ) -> Result<Self, HostError> {
         let records = state_dir.join("processes");
         files::ensure_dir(&records, Attributes::mode(0o700)).await?;
         files::ensure_dir(log_dir, Attributes::mode(0o755)).await?;
         let log_dir = log_dir.to_owned();
         let launcher = offload(move || Launcher::open(records, log_dir)).await?;
-        let slots = ComponentName::ALL
-            .into_iter()
-            .map(|name| (name, Slot::default()))
-            .collect();
+        let slots = names.iter().map(|name| (*name, Slot::default())).collect();
         Ok(Self(Arc::new(Inner {
             launcher,
             slots,
@@ -135,7 +148,7 @@ impl Processes {
     }
 
     /// Adopts the running processes that an earlier supervisor with the same records started for `cluster` (empty: any cluster), and
-    /// returns their names. Later starts are marked with that cluster.
+    /// returns the components among them. Later starts are marked with that cluster.
     pub async fn adopt_all(&self, cluster: &str) -> Result<Vec<ComponentName>, HostError> {
         self.0.launcher.set_cluster(cluster);
         let mut adopted = Vec::new();
@@ -150,7 +163,7 @@ impl Processes {
             if let Some(fd) = fd {
                 tracing::info!(component = %name, pid = fd.pid(), "adopted");
                 self.watch(name, fd, None)?;
-                adopted.push(name);
+                adopted.extend(name.component());
             }
         }
         self.0.changes.send_modify(|count| *count += 1);
@@ -158,8 +171,19 @@ impl Processes {
     }
 
     /// Makes sure that this process runs; replaces one that was started with another digest.
-    pub async fn ensure(&self, spec: ProcessSpec) -> Result<Ensured, HostError> {
-        let name = spec.name;
+    pub async fn ensure(
+        &self,
+        spec: ProcessSpec<impl Into<ProcessName>>,
+    ) -> Result<Ensured, HostError> {
+        let name: ProcessName = spec.name.into();
+        let spec = ProcessSpec {
+            name,
+            program: spec.program,
+            digest: spec.digest,
+            args: spec.args,
+            env: spec.env,
+            user: spec.user,
+        };
         let slot = self.slot(name);
         let _guard = slot.transition.lock().await;
         if self.is_closed() {
@@ -208,8 +232,11 @@ impl Processes {
         tracing::info!(component = %name, pid = spawned.fd.pid(), "started");
         {
             let mut state = slot.state();
-            // khad queries khavip directly, so khavip has no probe that could pass.
-            state.unproven = (name != ComponentName::Khavip).then_some(spawned.record.pid);
+            // khad queries khavip directly, so khavip has no probe that could pass. khanode marks nothing as serving.
+            state.unproven = name
+                .component()
+                .is_some_and(|name| name != ComponentName::Khavip)
+                .then_some(spawned.record.pid);
             state.record = Some(spawned.record);
         }
         self.watch(name, spawned.fd, Some(spawned.child))?;
@@ -235,9 +262,21 @@ impl Processes {
     }
 
     /// Stops a process gracefully: SIGTERM, then after `grace` SIGKILL for it and its descendants. Succeeds if none is running.
-    pub async fn stop(&self, name: ComponentName, grace: Duration) -> Result<(), HostError> {
+    pub async fn stop(
+        &self,
+        name: impl Into<ProcessName>,
+        grace: Duration,
+    ) -> Result<(), HostError> {
+        let name: ProcessName = name.into();
         let _guard = self.slot(name).transition.lock().await;
         self.terminate(name, grace, Stop::Requested).await
+    }
+
+    /// Kills the descendants that [`Self::stop`] spares for containerd and the kubelet.
+    pub async fn kill_descendants(&self, name: ProcessName) -> Result<(), HostError> {
+        let _guard = self.slot(name).transition.lock().await;
+        let tree = self.0.launcher.tree(name).with_descendants();
+        self.terminate_tree(name, tree, None, Duration::ZERO).await
     }
 
     /// Like `stop`, for a hung process; `why` is recorded as the reason. Counts as an unexpected exit. Does nothing unless `pid` is the
@@ -255,7 +294,7 @@ impl Processes {
         if !hangs {
             return Ok(());
         }
-        self.terminate(name, grace, Stop::Hung(why.to_owned()))
+        self.terminate(name.into(), grace, Stop::Hung(why.to_owned()))
             .await
     }
 
@@ -305,17 +344,23 @@ impl Processes {
 
     /// Returns the state of every component that was ever started.
     pub fn facts(&self) -> BTreeMap<ComponentName, ProcessFact> {
-        let now = khactl_sys::clock::boottime();
         self.0
             .slots
-            .iter()
-            .filter_map(|(name, slot)| {
-                let state = slot.state();
-                let record = state.record.as_ref()?;
-                let unproven = state.unproven == Some(record.pid);
-                Some((*name, record.fact(state.live.is_some(), unproven, now)))
-            })
+            .keys()
+            .filter_map(|name| Some((name.component()?, self.fact(*name)?)))
             .collect()
+    }
+
+    /// Returns the state of a process, if it was ever started.
+    pub fn fact(&self, name: ProcessName) -> Option<ProcessFact> {
+        let state = self.slot(name).state();
+        let record = state.record.as_ref()?;
+        let unproven = state.unproven == Some(record.pid);
+        Some(record.fact(
+            state.live.is_some(),
+            unproven,
+            khactl_sys::clock::boottime(),
+        ))
     }
 
     /// Returns when the start that is in progress began. Set from before the process exists until [`Self::facts`] reports it. Call this
@@ -336,7 +381,8 @@ impl Processes {
         self.0.changes.subscribe()
     }
 
-    fn slot(&self, name: ComponentName) -> &Slot {
+    fn slot(&self, name: impl Into<ProcessName>) -> &Slot {
+        let name: ProcessName = name.into();
         // `open` creates a slot for every component.
         &self.0.slots[&name]
     }
@@ -344,7 +390,7 @@ impl Processes {
     /// The caller must hold the slot's `transition` lock.
     async fn terminate(
         &self,
-        name: ComponentName,
+        name: ProcessName,
         grace: Duration,
         stop: Stop,
     ) -> Result<(), HostError> {
@@ -353,18 +399,19 @@ impl Processes {
             state.stop = Some(stop);
             state.live.clone()
         };
-        let outcome = self.terminate_tree(name, live, grace).await;
+        let tree = self.0.launcher.tree(name);
+        let outcome = self.terminate_tree(name, tree, live, grace).await;
         self.slot(name).state().stop = None;
         outcome
     }
 
     async fn terminate_tree(
         &self,
-        name: ComponentName,
+        name: ProcessName,
+        tree: tree::ProcessTree,
         live: Option<Arc<PidFd>>,
         grace: Duration,
     ) -> Result<(), HostError> {
-        let tree = self.0.launcher.tree(name);
         let pid = live.as_ref().map_or(0, |fd| fd.pid());
         let failed = move |source| HostError::Process {
             component: name.to_string(),
@@ -407,7 +454,7 @@ impl Processes {
     }
 
     /// Waits up to `timeout` for the exit of the component's process to be recorded.
-    async fn exited_within(&self, name: ComponentName, timeout: Duration) -> bool {
+    async fn exited_within(&self, name: ProcessName, timeout: Duration) -> bool {
         let mut changes = self.changes();
         let exited = async {
             while self.slot(name).state().live.is_some() {
@@ -421,10 +468,10 @@ impl Processes {
 
     /// Waits for a process that got SIGTERM. etcd refuses new requests at once, but then waits 7 s for its clients' watches, which
     /// never end. Closing their connections lets it transfer its leadership and exit cleanly without that wait.
-    async fn await_exit(&self, name: ComponentName, live: Option<Arc<PidFd>>, mut grace: Duration) {
-        if let Some(etcd) =
-            live.filter(|_| name == ComponentName::Etcd && grace > ETCD_REQUESTS_GRACE)
-            && !self.exited_within(name, ETCD_REQUESTS_GRACE).await
+    async fn await_exit(&self, name: ProcessName, live: Option<Arc<PidFd>>, mut grace: Duration) {
+        if let Some(etcd) = live.filter(|_| {
+            name.component() == Some(ComponentName::Etcd) && grace > ETCD_REQUESTS_GRACE
+        }) && !self.exited_within(name, ETCD_REQUESTS_GRACE).await
         {
             let clients =
                 offload(move || connections::disconnect_clients(&etcd, ETCD_CLIENT_PORT)).await;
@@ -434,7 +481,7 @@ impl Processes {
         self.exited_within(name, grace).await;
     }
 
-    fn watch(&self, name: ComponentName, fd: PidFd, child: Option<Child>) -> Result<(), HostError> {
+    fn watch(&self, name: ProcessName, fd: PidFd, child: Option<Child>) -> Result<(), HostError> {
         let pid = fd.pid();
         let readable = fd.descriptor().and_then(khactl_sys::readable::readable);
         let readable = readable.map_err(|source| HostError::Process {
@@ -461,7 +508,7 @@ impl Inner {
     /// Waits for a process to exit and records the exit. Holds the supervisor weakly, because the supervisor owns this task.
     async fn watch(
         inner: Weak<Self>,
-        name: ComponentName,
+        name: ProcessName,
         readable: AsyncFd<OwnedFd>,
         fd: Arc<PidFd>,
         child: Option<Child>,
@@ -480,7 +527,7 @@ impl Inner {
         }
     }
 
-    async fn exited(&self, name: ComponentName, reason: ExitReason) {
+    async fn exited(&self, name: ProcessName, reason: ExitReason) {
         let now = khactl_sys::clock::boottime();
         let Some(slot) = self.slots.get(&name) else {
             return;

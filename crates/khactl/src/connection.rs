@@ -17,6 +17,7 @@ use khactl_proto::v1::keys_client::KeysClient;
 use khactl_proto::v1::maintenance_client::MaintenanceClient;
 use khactl_proto::v1::manifest_sets_client::ManifestSetsClient;
 use khactl_proto::v1::monitoring_client::MonitoringClient;
+use khactl_proto::v1::node_agent_client::NodeAgentClient;
 use khactl_proto::v1::upgrades_client::UpgradesClient;
 use khactl_proto::v1::users_client::UsersClient;
 use rustls::ClientConfig;
@@ -123,6 +124,21 @@ impl Agent {
             MonitoringClient::new(self.channel().await?)
                 .max_decoding_message_size(ANSWER_BYTES_MAX),
         )
+    }
+
+    /// Connects to the khanode beside this agent, and returns its socket too.
+    pub(crate) async fn khanode(&self) -> Result<(Self, NodeAgentClient<Channel>), Failure> {
+        let Self::Socket(socket) = self else {
+            return Err(Failure::usage(
+                "for a node, this command works only on the local host: omit --endpoint",
+            ));
+        };
+        let khanode = Self::Socket(socket.with_file_name(khactl_model::nodes::NODE_SOCKET));
+        let channel = khanode.channel().await.map_err(|mut failure| {
+            failure.advice = failure.advice.replace("khad", "khanode");
+            failure
+        })?;
+        Ok((khanode, NodeAgentClient::new(channel)))
     }
 
     pub(crate) async fn users(&self) -> Result<UsersClient<Channel>, Failure> {

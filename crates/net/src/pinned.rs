@@ -41,7 +41,7 @@ pub async fn connect_pinned(endpoint: &str, pin: [u8; 32]) -> Result<Channel, Di
     }))
 }
 
-async fn addresses(endpoint: &str) -> Result<Vec<SocketAddr>, DialError> {
+pub(super) async fn addresses(endpoint: &str) -> Result<Vec<SocketAddr>, DialError> {
     let bad = || DialError::Endpoint {
         endpoint: endpoint.into(),
     };

@@ -1,1 +1,29 @@
 //! khanode, the node agent: it runs containerd, the kubelet and the pod network as the leader describes them.
+//!
+//! ```text
+//! leader ◄─► link ──desired state, certificates──► runtime ──► containerd, kubelet, overlay
+//!              └──► bundle ──binaries and images────┘
+//! ```
+//!
+//! `runtime` uses only what is stored on the host, so a node starts and keeps running without its control plane.
+
+mod bundle;
+mod config;
+mod containers;
+mod credentials;
+mod daemon;
+mod error;
+mod join;
+mod link;
+mod preflight;
+mod render;
+mod reset;
+mod runtime;
+mod service;
+mod settings;
+mod state;
+mod tool;
+pub mod volumes;
+
+pub use daemon::main;
+pub use error::NodeError;

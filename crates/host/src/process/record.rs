@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use khactl_model::component::ComponentName;
 use khactl_model::facts::{ExitFact, FENCED, ProcessFact, STABLE_MS, UnexpectedExits};
 use serde::{Deserialize, Serialize};
 
+use super::ProcessName;
 use crate::error::HostError;
 use crate::files::{self, Attributes};
 
@@ -63,7 +63,7 @@ impl fmt::Display for ExitReason {
 /// A process that was started or is about to be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    pub(crate) name: ComponentName,
+    pub(crate) name: ProcessName,
     /// The cluster it was started for.
     pub(crate) cluster: String,
     /// The boot that all times and ids here belong to.
@@ -94,12 +94,12 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    fn path(records: &Path, name: ComponentName) -> PathBuf {
+    fn path(records: &Path, name: ProcessName) -> PathBuf {
         records.join(format!("{name}.json"))
     }
 
     /// Loads a component's record. A corrupt record is logged and treated as missing; the process is still found by its markers.
-    pub(crate) fn load(records: &Path, name: ComponentName) -> Result<Option<Self>, HostError> {
+    pub(crate) fn load(records: &Path, name: ProcessName) -> Result<Option<Self>, HostError> {
         let path = Self::path(records, name);
         let Some(text) = files::read_now(&path, RECORD_BYTES_MAX)? else {
             return Ok(None);
@@ -195,10 +195,11 @@ pub(crate) fn millis(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use khactl_model::component::ComponentName;
 
     fn record() -> Record {
         Record {
-            name: ComponentName::Etcd,
+            name: ComponentName::Etcd.into(),
             cluster: "c".to_owned(),
             boot: "b".to_owned(),
             start: "s".to_owned(),
@@ -296,17 +297,17 @@ mod tests {
     fn record_round_trips_and_a_corrupt_one_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(
-            Record::load(directory.path(), ComponentName::Etcd).unwrap(),
+            Record::load(directory.path(), ComponentName::Etcd.into()).unwrap(),
             None
         );
         record().store(directory.path()).unwrap();
         assert_eq!(
-            Record::load(directory.path(), ComponentName::Etcd).unwrap(),
+            Record::load(directory.path(), ComponentName::Etcd.into()).unwrap(),
             Some(record())
         );
         std::fs::write(directory.path().join("etcd.json"), "{").unwrap();
         assert_eq!(
-            Record::load(directory.path(), ComponentName::Etcd).unwrap(),
+            Record::load(directory.path(), ComponentName::Etcd.into()).unwrap(),
             None
         );
     }

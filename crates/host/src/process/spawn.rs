@@ -21,12 +21,12 @@ use crate::files::{self, Attributes};
 use crate::logs;
 use crate::users::{self, SystemUser};
 
-use super::ProcessSpec;
 use super::binary::BinaryFile;
 use super::capabilities;
 use super::cgroup::{self, Stage};
 use super::record::{ExitReason, Record, millis};
 use super::tree::{self, Marked, ProcessTree, open_recorded};
+use super::{ProcessName, ProcessSpec};
 
 /// The `PATH` of components.
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -128,7 +128,7 @@ impl Launcher {
     /// Starts a process. On failure, also returns the record of the attempt if the intent was written.
     pub(crate) fn start(
         &self,
-        spec: &ProcessSpec,
+        spec: &ProcessSpec<ProcessName>,
         user: Option<&SystemUser>,
         before: Option<Record>,
     ) -> Result<Spawned, Box<Failed>> {
@@ -166,7 +166,7 @@ impl Launcher {
     /// Takes the start lock and records what is about to be started.
     fn record_intent(
         &self,
-        spec: &ProcessSpec,
+        spec: &ProcessSpec<ProcessName>,
         before: Option<&Record>,
     ) -> Result<(File, Record), HostError> {
         let lock = self.lock_starts()?;
@@ -208,7 +208,7 @@ impl Launcher {
 
     fn spawn(
         &self,
-        spec: &ProcessSpec,
+        spec: &ProcessSpec<ProcessName>,
         user: Option<&SystemUser>,
         record: &Record,
     ) -> Result<(Child, PidFd, u64), (HostError, String)> {
@@ -254,7 +254,11 @@ impl Launcher {
             .stdin(Stdio::null())
             .stdout(Stdio::from(log.try_clone().map_err(fail)?))
             .stderr(Stdio::from(log));
-        detach(&mut command, cgroup::prepare(&cgroup, spec.name));
+        let confined = spec.name.component();
+        detach(
+            &mut command,
+            confined.and_then(|name| cgroup::prepare(&cgroup, name)),
+        );
         let confinement = Confinement {
             user: user.map(|user| (user.uid, user.gid)),
             groups: user
@@ -263,7 +267,9 @@ impl Launcher {
             capabilities: capabilities::kept(user.is_some()),
             files_max: FILES_MAX,
         };
-        confine(&mut command, confinement);
+        if confined.is_some() {
+            confine(&mut command, confinement);
+        }
         let mut child = command.spawn().map_err(|error| {
             cgroup::remove(&cgroup);
             fail(error)
@@ -277,7 +283,9 @@ impl Launcher {
             Ok((fd, start_ticks)) => {
                 // Best effort: it needs CAP_SYS_RESOURCE.
                 let _ = fs::write(format!("/proc/{}/oom_score_adj", child.id()), OOM_SCORE_ADJ);
-                cgroup::set_autogroup_niceness(child.id(), spec.name, Stage::Starting);
+                if let Some(name) = confined {
+                    cgroup::set_autogroup_niceness(child.id(), name, Stage::Starting);
+                }
                 Ok((child, fd, start_ticks))
             }
             Err(error) => {
@@ -290,29 +298,29 @@ impl Launcher {
     }
 
     /// Returns the component's process tree for the current cluster.
-    pub(crate) fn tree(&self, name: ComponentName) -> ProcessTree {
+    pub(crate) fn tree(&self, name: ProcessName) -> ProcessTree {
         ProcessTree::new(name, self.supervisor.clone(), self.cluster())
     }
 
     /// Kills everything in a component's cgroup, including processes that left its session and cleared their environment.
-    pub(crate) fn kill_cgroup(&self, name: ComponentName) {
+    pub(crate) fn kill_cgroup(&self, name: ProcessName) {
         cgroup::kill(&self.cgroup(name));
     }
 
     /// Gives the serving process `pid` its full CPU weight.
     pub(crate) fn mark_serving(&self, name: ComponentName, pid: u32) {
-        cgroup::set_weights(&self.cgroup(name), name, Stage::Serving);
+        cgroup::set_weights(&self.cgroup(name.into()), name, Stage::Serving);
         cgroup::set_autogroup_niceness(pid, name, Stage::Serving);
     }
 
     pub(crate) fn remove_cgroups(&self) {
         for name in ComponentName::ALL {
-            cgroup::remove(&self.cgroup(name));
+            cgroup::remove(&self.cgroup(name.into()));
         }
         cgroup::remove_parent();
     }
 
-    fn cgroup(&self, name: ComponentName) -> String {
+    fn cgroup(&self, name: ProcessName) -> String {
         // Several supervisors' processes may be on one machine (hosts in network namespaces).
         format!(
             "{name}-{}",
@@ -323,7 +331,7 @@ impl Launcher {
     /// Loads a component's record, and opens its process if that still runs and belongs to this cluster.
     pub(crate) fn adopt(
         &self,
-        name: ComponentName,
+        name: ProcessName,
     ) -> Result<(Option<Record>, Option<PidFd>), HostError> {
         let _lock = self.lock_starts()?;
         let listed = |source| HostError::Kernel {
@@ -383,7 +391,7 @@ impl Launcher {
     }
 
     /// Builds a record for a process whose record was lost or never written.
-    fn unrecorded(&self, name: ComponentName, found: &Marked) -> Record {
+    fn unrecorded(&self, name: ProcessName, found: &Marked) -> Record {
         Record {
             name,
             cluster: found.cluster.clone(),
@@ -421,7 +429,7 @@ impl Launcher {
 
 /// Warns about a process that was started for another cluster. It keeps running, because either the records or its marker could be
 /// wrong.
-fn warn_foreign(name: ComponentName, pid: u32, cluster: &str) {
+fn warn_foreign(name: ProcessName, pid: u32, cluster: &str) {
     tracing::warn!(
         component = %name,
         pid,

@@ -3,11 +3,11 @@
 use std::io;
 use std::time::Duration;
 
-use khactl_model::component::ComponentName;
 use khactl_sys::pidfd::PidFd;
 use khactl_sys::process_stat::ProcessStat;
 use rustix::process::Signal;
 
+use super::ProcessName;
 use crate::procfs;
 
 /// Marks a child with its component.
@@ -41,14 +41,24 @@ pub(crate) struct ProcessTree {
     supervisor: String,
     /// Empty: any.
     cluster: String,
+    /// False: the tree is only the supervised process itself.
+    descendants: bool,
 }
 
 impl ProcessTree {
-    pub(crate) fn new(name: ComponentName, supervisor: String, cluster: String) -> Self {
+    pub(crate) fn new(name: ProcessName, supervisor: String, cluster: String) -> Self {
         Self {
             component: name.to_string(),
             supervisor,
             cluster,
+            descendants: name.component().is_some(),
+        }
+    }
+
+    pub(crate) fn with_descendants(self) -> Self {
+        Self {
+            descendants: true,
+            ..self
         }
     }
 
@@ -78,6 +88,11 @@ impl ProcessTree {
             // Skip containers, which never run components. Reading a process's environment needs its memory lock, and can block forever
             // on a dead file system.
             if procfs::pid_namespace(&pid.to_string()) != own {
+                continue;
+            }
+            // A descendant that has made itself a daemon leads a session too, so the name must match.
+            let is_main = |stat: ProcessStat| stat.session == pid && stat.name == self.component;
+            if !self.descendants && !ProcessStat::of(pid).is_some_and(is_main) {
                 continue;
             }
             let environment = procfs::environment(pid);
@@ -116,7 +131,8 @@ impl ProcessTree {
         };
         let mut session = Vec::new();
         for pid in procfs::pids()? {
-            if ProcessStat::of(pid).is_some_and(|stat| stat.session == leader.pid())
+            if (self.descendants || pid == leader.pid())
+                && ProcessStat::of(pid).is_some_and(|stat| stat.session == leader.pid())
                 && let Some((fd, stat)) = open_live(pid)?
                 && stat.session == leader.pid()
             {
@@ -191,6 +207,7 @@ pub(crate) fn open_recorded(pid: u32, start_ticks: u64) -> io::Result<Option<Pid
 #[cfg(test)]
 mod tests {
     use super::*;
+    use khactl_model::component::ComponentName;
     use std::os::unix::process::CommandExt;
     use std::process::{Command, Stdio};
 
@@ -217,7 +234,7 @@ mod tests {
         };
         let mut ours = start(&tag);
         let mut other = start("someone-else");
-        let tree = ProcessTree::new(ComponentName::Etcd, tag, String::new());
+        let tree = ProcessTree::new(ComponentName::Etcd.into(), tag, String::new());
         // The shell needs a moment to start its children.
         let deadline = khactl_sys::clock::monotonic() + Duration::from_secs(20);
         while tree.marked().unwrap().len() < 3 {
@@ -236,7 +253,7 @@ mod tests {
         ours.wait().unwrap();
         assert!(other.try_wait().unwrap().is_none(), "the other one goes on");
         let others = ProcessTree::new(
-            ComponentName::Etcd,
+            ComponentName::Etcd.into(),
             "someone-else".to_owned(),
             String::new(),
         );

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use khactl_proto::v1::finding::Level;
-use khactl_proto::v1::{Finding, PreflightRequest};
+use khactl_proto::v1::{Finding, NodePreflightRequest, PreflightRequest};
 use serde::Serialize;
 
 use crate::cli::PreflightArgs;
@@ -39,16 +39,22 @@ pub(super) async fn run(
         Some(path) => spec_file::read(path)?,
         None => (String::new(), String::new()),
     };
-    let findings = agent
-        .connect()
-        .await?
-        .preflight(PreflightRequest {
-            spec_yaml,
-            file,
-            joins: args.join,
-            peers: args.peers.iter().map(ToString::to_string).collect(),
-        })
-        .await
+    let answer = if args.node {
+        let (_, mut client) = agent.khanode().await?;
+        client.preflight(NodePreflightRequest::default()).await
+    } else {
+        agent
+            .connect()
+            .await?
+            .preflight(PreflightRequest {
+                spec_yaml,
+                file,
+                joins: args.join,
+                peers: args.peers.iter().map(ToString::to_string).collect(),
+            })
+            .await
+    };
+    let findings = answer
         .map_err(|status| failure(agent, "check this host", &status))?
         .into_inner()
         .findings;

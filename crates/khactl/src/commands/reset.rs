@@ -1,5 +1,5 @@
 //! `khactl reset`: the agent validates the request, stops, cleans this host and restarts. Without a running agent, `khad reset` does
-//! the work.
+//! the work. khanode follows in the same way, so that a member whose reset is refused keeps its Pods.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::process::{Output as ProcessOutput, Stdio};
 use std::time::Duration;
 
 use khactl_errors::{chain, codes};
+use khactl_model::nodes::NODE_SOCKET;
 use khactl_proto::v1::{CheckResetRequest, ResetRequest, StatusRequest};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
@@ -20,6 +21,8 @@ use crate::refusal::failure;
 use crate::timespan;
 
 const CONTEXT: &str = "reset this host";
+/// Exists on a node. Its lines are khanode's socket and data directory.
+const NODE_MARKER: &str = "/etc/khactl/node";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -58,11 +61,11 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
             .map(|text| format!("WARNING: {text}.\n"))
             .unwrap_or_default();
         let what = format!(
-            "{warning}This removes everything that khactl created on this host: processes, keys, etcd and Raft data{logs}"
+            "{warning}This removes everything that khactl created on this host: processes, containers, keys, etcd and Raft data{logs}"
         );
         confirm(CONTEXT, &what, "reset")?;
     }
-    let clean = async {
+    let member = async {
         match agent.connect().await {
             Ok(mut client) => {
                 let request = ResetRequest {
@@ -78,9 +81,18 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
                     kept: answer.into_inner().kept,
                 })
             }
-            Err(failure) if failure.code == codes::AGENT_NOT_RUNNING => offline(socket, args).await,
+            Err(failure) if failure.code == codes::AGENT_NOT_RUNNING => {
+                offline("khad", arguments(socket, args)).await
+            }
             Err(failure) => Err(failure),
         }
+    };
+    let clean = async {
+        let mut cleaned: Cleaned = Box::pin(member).await?;
+        cleaned
+            .kept
+            .extend(Box::pin(reset_node(agent, socket, args)).await?);
+        Ok::<_, Failure>(cleaned)
     };
     let cleaned = tokio::time::timeout(args.timeout, clean)
         .await
@@ -102,6 +114,40 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
             cleaned.kept.join("\n  ")
         )
     })
+}
+
+/// Resets khanode, if this host has one, and returns what it keeps.
+async fn reset_node(
+    agent: &Agent,
+    socket: &Path,
+    args: &ResetArgs,
+) -> Result<Vec<String>, Failure> {
+    match agent.khanode().await {
+        Ok((khanode, mut client)) => {
+            let request = ResetRequest {
+                force: args.force,
+                logs: args.logs,
+            };
+            let answer = client
+                .reset(request)
+                .await
+                .map_err(|status| failure(&khanode, CONTEXT, &status))?;
+            Ok(answer.into_inner().kept)
+        }
+        Err(failure) if failure.code == codes::AGENT_NOT_RUNNING => {
+            let marker = std::fs::read_to_string(NODE_MARKER).unwrap_or_default();
+            match marker.trim_end().split_once('\n') {
+                Some((own, data_dir)) if Path::new(own) == socket.with_file_name(NODE_SOCKET) => {
+                    let mut all = vec![OsString::from("--data-dir"), data_dir.into()];
+                    all.extend(arguments(socket, args));
+                    Ok(offline("khanode", all).await?.kept)
+                }
+                Some((own, _)) => Ok(vec![format!("the node whose agent uses the socket {own}")]),
+                None => Ok(Vec::new()),
+            }
+        }
+        Err(failure) => Err(failure),
+    }
 }
 
 /// The agent's warning about data that would be lost. An older, stopped or hung agent gives none.
@@ -127,30 +173,32 @@ async fn wait_until_idle(agent: &Agent) {
     }
 }
 
-async fn offline(socket: &Path, args: &ResetArgs) -> Result<Cleaned, Failure> {
+async fn offline(daemon: &str, arguments: Vec<OsString>) -> Result<Cleaned, Failure> {
     let unable = |cause: String| {
         Failure::new(
             codes::KHAD_BINARY_MISSING,
             CONTEXT,
             cause,
-            "install khad in the same directory as khactl, or run `systemctl start khad`",
+            format!(
+                "install {daemon} in the same directory as khactl, or run `systemctl start {daemon}`"
+            ),
         )
     };
-    let khad = std::env::current_exe()
+    let binary = std::env::current_exe()
         .map_err(|error| unable(chain(&error)))?
-        .with_file_name("khad");
-    let finished = Command::new(&khad)
-        .args(arguments(socket, args))
+        .with_file_name(daemon);
+    let finished = Command::new(&binary)
+        .args(arguments)
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output()
         .await
-        .map_err(|error| unable(format!("cannot run {}: {error}", khad.display())))?;
+        .map_err(|error| unable(format!("cannot run {}: {error}", binary.display())))?;
     parse_result(&finished).unwrap_or_else(|| {
         let stderr = String::from_utf8_lossy(&finished.stderr);
         Err(unable(format!(
             "{} exited: {}",
-            khad.display(),
+            binary.display(),
             stderr.trim()
         )))
     })

@@ -1,0 +1,34 @@
+//! The codes of the node agent.
+
+sections! {
+    "KHA42xx: node agent",
+    "khanode reports these codes in `khactl preflight --node`, `join`, `reset` and `status`." {
+        NODE_HOST_SWAP = "KHA4201",
+            "Swap is on, so the kubelet would not start. khactl never turns swap off.",
+            "Run `swapoff -a` and remove swap from `/etc/fstab`, or set `failSwapOn: false` in `spec.addons.kubelet.config`.";
+        NODE_HOST_CGROUPS = "KHA4202",
+            "The host uses cgroup v1, or lacks a controller that the kubelet needs.",
+            "Boot with cgroup v2 and the cpu, cpuset, memory and pids controllers.";
+        NODE_HOST_MODULE = "KHA4203",
+            "A kernel module that containers or the pod network need is not available.",
+            "Install `kmod` and the modules of the running kernel.";
+        NODE_HOST_OCCUPIED = "KHA4204",
+            "The host has another kubelet or containerd, or the files of another kubelet. khactl never changes them.",
+            "Stop and disable them. On a kubeadm node, drain it and run `kubeadm reset`.";
+        NODE_HOST_JOINED = "KHA4205",
+            "The host is a node of another cluster or under another name, its state is unreadable, or its reset is incomplete.",
+            "Run `khactl reset` on the host, then join it again.";
+        NODE_HOST_ACTION_FAILED = "KHA4206",
+            "khanode could not write a file, run a command, or use what a member sent. It retries its own work.",
+            "Fix the reported cause. See `journalctl -u khanode` on the node.";
+        NODE_HOST_PROCESS_DOWN = "KHA4207",
+            "containerd or the kubelet keeps exiting, or does not pass its health check.",
+            "See `containerd.log` or `kubelet.log` in `/var/log/khactl` on the node.";
+        NODE_HOST_IN_USE = "KHA4208",
+            "The node was not reset, because its cluster is not known to have removed it.",
+            "Run `khactl remove` for it on a control-plane host, which drains it. Or use `khactl reset --force`.";
+        NODE_HOST_STILL_MOUNTED = "KHA4209",
+            "A file system is still mounted in a directory that a reset deletes. The node is stopped, and no file was deleted.",
+            "Stop what uses the mount, unmount it, and run `khactl reset` again. `--force` does not skip this check.";
+    }
+}

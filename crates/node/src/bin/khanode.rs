@@ -1,0 +1,5 @@
+//! `khanode`
+
+fn main() -> anyhow::Result<std::process::ExitCode> {
+    khactl_node::main()
+}

@@ -1,0 +1,193 @@
+//! Checks whether this host can be a node, and changes nothing.
+
+use khactl_errors::codes;
+use khactl_model::nodes::Desired;
+use khactl_proto::v1::Finding;
+use khactl_proto::v1::finding::Level;
+use serde_json::Value;
+
+use crate::config::Config;
+use crate::error::{NodeError, Result};
+use crate::{settings, tool};
+
+/// Without `desired`, checks for a node with the default settings.
+pub(crate) async fn run(config: &Config, desired: Option<&Desired>) -> Vec<Finding> {
+    let pods = desired.is_none_or(|desired| desired.config.is_some());
+    let builtin = desired.is_none_or(|desired| desired.network.is_some());
+    let mut findings = if pods {
+        for_kubelet(config, desired)
+    } else {
+        Vec::new()
+    };
+    let mut missing = Vec::new();
+    for module in settings::unloaded_modules(config, pods, builtin) {
+        if tool::run("modprobe", &["--dry-run", module]).await.is_err() {
+            missing.push(format!("{module} cannot be loaded"));
+        }
+    }
+    findings.push(finding(
+        "modules",
+        codes::NODE_HOST_MODULE,
+        &missing,
+        "install kmod and the modules of the running kernel",
+    ));
+    if builtin {
+        let ranges = desired
+            .map(|desired| desired.pod_cidrs.clone())
+            .unwrap_or_default();
+        for problem in khactl_overlay::preflight(&config.overlay(), &ranges).await {
+            let check = format!("pod network {}", problem.subject);
+            findings.push(finding(
+                check.trim_end(),
+                &problem.code,
+                &[problem.text],
+                &problem.advice,
+            ));
+        }
+    }
+    findings
+}
+
+pub(crate) fn for_kubelet(config: &Config, desired: Option<&Desired>) -> Vec<Finding> {
+    let wanted = desired.and_then(|desired| desired.config.as_ref());
+    let tolerated = |setting: &str| {
+        config.nested
+            || wanted.is_some_and(|wanted| wanted.kubelet.get(setting) == Some(&Value::Bool(false)))
+    };
+    let swap: Vec<String> = tool::text(config.host("proc/swaps"))
+        .lines()
+        .skip(1)
+        .filter(|_| !tolerated("failSwapOn"))
+        .filter_map(|line| Some(format!("{} is active", line.split_whitespace().next()?)))
+        .collect();
+    let cgroups: Vec<String> =
+        match std::fs::read_to_string(config.host("sys/fs/cgroup/cgroup.controllers")) {
+            Ok(enabled) => ["cpu", "cpuset", "memory", "pids"]
+                .into_iter()
+                .filter(|name| !enabled.split_whitespace().any(|found| found == *name))
+                .map(|name| format!("the {name} controller is missing"))
+                .collect(),
+            Err(_) if tolerated("failCgroupV1") => Vec::new(),
+            Err(_) => vec!["this host does not use cgroup v2".to_owned()],
+        };
+    vec![
+        finding(
+            "swap",
+            codes::NODE_HOST_SWAP,
+            &swap,
+            "run `swapoff -a` and remove swap from /etc/fstab, or set failSwapOn: false in spec.addons.kubelet.config",
+        ),
+        finding(
+            "cgroups",
+            codes::NODE_HOST_CGROUPS,
+            &cgroups,
+            "boot with systemd.unified_cgroup_hierarchy=1, and without cgroup_disable",
+        ),
+        finding(
+            "runtime",
+            codes::NODE_HOST_OCCUPIED,
+            &other_installations(config),
+            "stop and disable the other kubelet or containerd; on a kubeadm node, drain it and run `kubeadm reset`",
+        ),
+    ]
+}
+
+fn other_installations(config: &Config) -> Vec<String> {
+    let mut found = Vec::new();
+    if config.owns_kubelet() {
+        return found;
+    }
+    let processes = config.host("proc");
+    // Processes in other network namespaces belong to containers, or to other hosts of a lab.
+    let network = |pid: &str| processes.join(pid).join("ns/net").read_link().ok();
+    for pid in tool::names_in(&processes) {
+        let name = tool::text(processes.join(&pid).join("comm"));
+        if matches!(name.trim(), "kubelet" | "containerd") && network(&pid) == network("self") {
+            found.push(format!("another {} is running (PID {pid})", name.trim()));
+        }
+    }
+    for path in [
+        config.host("etc/kubernetes/kubelet.conf"),
+        config.kubelet("config.yaml"),
+        config.kubelet("pki"),
+        config.kubelet("pods"),
+        config.kubelet("plugins"),
+    ] {
+        if path.is_file() || !tool::names_in(&path).is_empty() {
+            found.push(format!("{} belongs to another kubelet", path.display()));
+        }
+    }
+    found
+}
+
+fn finding(check: &str, code: &str, faults: &[String], advice: &str) -> Finding {
+    let check = check.to_owned();
+    if faults.is_empty() {
+        return Finding {
+            check,
+            finding: "no problem found".to_owned(),
+            ..Finding::default()
+        };
+    }
+    Finding {
+        level: Level::Blocking.into(),
+        check,
+        finding: faults.join("; "),
+        cure: advice.to_owned(),
+        code: code.to_owned(),
+    }
+}
+
+/// One error that names everything that is in the way.
+pub(crate) fn refuse_blocking(findings: &[Finding]) -> Result<()> {
+    let (causes, advice): (Vec<String>, Vec<&str>) = findings
+        .iter()
+        .filter(|found| found.level() == Level::Blocking)
+        .map(|found| {
+            (
+                format!("{}: {} ({})", found.check, found.finding, found.code),
+                found.cure.as_str(),
+            )
+        })
+        .unzip();
+    if causes.is_empty() {
+        return Ok(());
+    }
+    Err(NodeError::new(
+        codes::PREFLIGHT_FAILED,
+        "make this host a node",
+        causes.join("\n"),
+        &advice.join("; "),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn preflight_names_everything_that_is_in_the_way() {
+        let root = tempfile::tempdir().unwrap();
+        let mut config = Config::below(root.path());
+        config.put("proc/swaps", "Filename Type\n/swapfile file\n");
+        refuse_blocking(&for_kubelet(&config, None)).unwrap();
+        config.nested = false;
+        let tolerant: Desired = serde_json::from_str(
+            r#"{"config": {"kubelet": {"failSwapOn": false, "failCgroupV1": false}}}"#,
+        )
+        .unwrap();
+        refuse_blocking(&for_kubelet(&config, Some(&tolerant))).unwrap();
+
+        config.put("sys/fs/cgroup/cgroup.controllers", "cpuset memory pids");
+        config.put("proc/7/comm", "containerd\n");
+        config.put("var/lib/kubelet/pods/a/etc-hosts", "");
+        let cause = refuse_blocking(&for_kubelet(&config, None))
+            .unwrap_err()
+            .cause;
+        for part in ["/swapfile", "the cpu controller", "PID 7", "kubelet/pods"] {
+            assert!(cause.contains(part), "{cause}");
+        }
+        config.put("data/kubelet.yaml", "");
+        assert!(other_installations(&config).is_empty());
+    }
+}

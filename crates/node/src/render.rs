@@ -1,0 +1,264 @@
+//! The configuration of containerd and the kubelet.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use khactl_model::nodes::{Desired, NodeConfig};
+use serde_json::{Value, json};
+
+use crate::config::Config;
+use crate::credentials::{KUBELET_PEM, KUBERNETES_CA};
+use crate::tool;
+
+pub(crate) const HEALTH_PORT: u16 = 10248;
+
+/// The properties of the host that the configuration depends on.
+pub(crate) struct Platform {
+    systemd: bool,
+    /// The host's resolver is systemd-resolved's loopback address, which Pods cannot reach.
+    stub_resolver: bool,
+    pub(crate) snapshotter: &'static str,
+}
+
+impl Platform {
+    pub(crate) fn detect(config: &Config) -> Self {
+        // OVERLAYFS_SUPER_MAGIC. An overlay cannot be the upper layer of another.
+        let on_overlay =
+            rustix::fs::statfs(&config.data_dir).is_ok_and(|found| found.f_type == 0x794c_7630);
+        Self {
+            systemd: !config.nested && config.host("run/systemd/system").exists(),
+            stub_resolver: config.host("run/systemd/resolve/resolv.conf").exists()
+                && tool::text(config.host("etc/resolv.conf")).contains("nameserver 127.0.0.53"),
+            snapshotter: if on_overlay { "native" } else { "overlayfs" },
+        }
+    }
+}
+
+/// Format version 2, which containerd 1.x reads and 2.x converts. Other network plug-ins expect the Pods' namespaces in /run/netns.
+pub(crate) fn containerd(
+    config: &Config,
+    platform: &Platform,
+    pause_image: &str,
+    builtin: bool,
+) -> String {
+    // A JSON string is a TOML string too.
+    let quoted = |path: PathBuf| json!(path.to_string_lossy());
+    let (plugins, networks) = if builtin {
+        (config.data("bin"), config.data("cni"))
+    } else {
+        (config.host("opt/cni/bin"), config.host("etc/cni/net.d"))
+    };
+    format!(
+        r#"version = 2
+root = {root}
+state = {state}
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+[grpc]
+address = {socket}
+[{cri}]
+sandbox_image = {pause}
+restrict_oom_score_adj = {nested}
+disable_apparmor = {nested}
+netns_mounts_under_state_dir = {builtin}
+[{cri}.containerd]
+snapshotter = "{snapshotter}"
+default_runtime_name = "runc"
+[{cri}.containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+[{cri}.containerd.runtimes.runc.options]
+Root = {runc}
+SystemdCgroup = {systemd}
+[{cri}.cni]
+bin_dir = {plugins}
+conf_dir = {networks}
+[{cri}.registry]
+config_path = {registries}
+"#,
+        cri = CRI,
+        root = quoted(config.data("containerd")),
+        state = quoted(config.runtime("containerd")),
+        socket = quoted(config.runtime("containerd.sock")),
+        pause = json!(pause_image),
+        nested = config.nested,
+        snapshotter = platform.snapshotter,
+        runc = quoted(config.runtime("runc")),
+        systemd = platform.systemd,
+        plugins = quoted(plugins),
+        networks = quoted(networks),
+        registries = quoted(config.data("registries")),
+    )
+}
+
+const CRI: &str = r#"plugins."io.containerd.grpc.v1.cri""#;
+
+/// A registry's `hosts.toml`. containerd falls back to the registry itself.
+pub(crate) fn mirror(url: &str) -> String {
+    format!(
+        "[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\n",
+        json!(url)
+    )
+}
+
+/// The defaults, then the spec's settings, then those that khanode depends on. There is no default `staticPodPath`, because a host
+/// that was migrated from kubeadm may still have the manifests of its control plane.
+pub(crate) fn kubelet(config: &Config, platform: &Platform, wanted: &NodeConfig) -> Value {
+    let mut settings = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "authentication": {"anonymous": {"enabled": false}, "webhook": {"enabled": true}},
+        "authorization": {"mode": "Webhook"},
+        "clusterDNS": wanted.cluster_dns,
+        "clusterDomain": wanted.cluster_domain,
+        "resolvConf": if platform.stub_resolver { "/run/systemd/resolve/resolv.conf" } else { "/etc/resolv.conf" },
+        "serverTLSBootstrap": true,
+        "volumePluginDir": config.kubelet("volume-plugins").to_string_lossy(),
+    });
+    merge(&mut settings, &Value::Object(wanted.kubelet.clone()));
+    let fixed = json!({
+        "authentication": {"x509": {"clientCAFile": config.data(KUBERNETES_CA).to_string_lossy()}},
+        "cgroupDriver": if platform.systemd { "systemd" } else { "cgroupfs" },
+        "containerRuntimeEndpoint": format!("unix://{}", config.runtime("containerd.sock").display()),
+        "imageServiceEndpoint": null,
+        "healthzBindAddress": "127.0.0.1",
+        "healthzPort": HEALTH_PORT,
+        "rotateCertificates": false,
+    });
+    merge(&mut settings, &fixed);
+    if config.nested {
+        let nested = json!({
+            "failCgroupV1": false,
+            "failSwapOn": false,
+            "protectKernelDefaults": true,
+            "oomScoreAdj": 0,
+            "makeIPTablesUtilChains": false,
+            "imageGCHighThresholdPercent": 100,
+            "evictionHard": {"nodefs.available": "0%", "nodefs.inodesFree": "0%", "imagefs.available": "0%", "imagefs.inodesFree": "0%"},
+        });
+        merge(&mut settings, &nested);
+    }
+    settings
+}
+
+/// A JSON merge patch (RFC 7386), except that an empty string or list keeps a default, as it does for kubeadm's nodes.
+fn merge(target: &mut Value, patch: &Value) {
+    match (target, patch) {
+        (Value::Object(fields), Value::Object(changes)) => {
+            for (key, change) in changes {
+                let empty =
+                    change.as_str() == Some("") || change.as_array().is_some_and(Vec::is_empty);
+                if change.is_null() {
+                    fields.remove(key);
+                } else if !(empty && fields.contains_key(key)) {
+                    merge(
+                        fields.entry(key.as_str()).or_insert_with(|| json!({})),
+                        change,
+                    );
+                }
+            }
+        }
+        (target, _) => target.clone_from(patch),
+    }
+}
+
+pub(crate) fn kubeconfig(config: &Config, server: &str) -> Value {
+    let (own, ca) = (config.data(KUBELET_PEM), config.data(KUBERNETES_CA));
+    json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "khactl", "cluster": {"server": server, "certificate-authority": ca.to_string_lossy()}}],
+        "users": [{"name": "kubelet", "user": {"client-certificate": own.to_string_lossy(), "client-key": own.to_string_lossy()}}],
+        "contexts": [{"name": "kubelet", "context": {"cluster": "khactl", "user": "kubelet"}}],
+        "current-context": "kubelet",
+    })
+}
+
+/// The recorded address and, if the cluster uses the other IP family, such an address of the same interface.
+pub(crate) fn node_ips(
+    address: IpAddr,
+    desired: &Desired,
+    on_interface: &[(IpAddr, u8)],
+) -> Vec<IpAddr> {
+    let usable = |other: &IpAddr| {
+        let link_local = match other {
+            IpAddr::V4(other) => other.is_link_local(),
+            IpAddr::V6(other) => other.is_unicast_link_local(),
+        };
+        other.is_ipv4() != address.is_ipv4()
+            && !link_local
+            && !other.is_loopback()
+            && !desired.vips.contains(other)
+            && desired
+                .pod_cidrs
+                .iter()
+                .any(|range| range.address().is_ipv4() == other.is_ipv4())
+    };
+    let second = on_interface
+        .iter()
+        .map(|(other, _)| *other)
+        .filter(usable)
+        .min();
+    std::iter::once(address).chain(second).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    const PLATFORM: Platform = Platform {
+        systemd: true,
+        stub_resolver: true,
+        snapshotter: "overlayfs",
+    };
+
+    #[test]
+    fn the_spec_overrides_defaults_but_not_what_khanode_depends_on() {
+        let wanted: NodeConfig = serde_json::from_value(json!({"cluster_domain": "a.test", "kubelet": {
+            "maxPods": 50, "clusterDomain": "", "rotateCertificates": true, "protectKernelDefaults": false,
+            "authentication": {"x509": {"clientCAFile": "/other"}},
+        }})).unwrap();
+        let mut config = Config::below(Path::new("/h"));
+        assert_eq!(
+            kubelet(&config, &PLATFORM, &wanted)["protectKernelDefaults"],
+            true
+        );
+        config.nested = false;
+        let found = kubelet(&config, &PLATFORM, &wanted);
+        assert_eq!(found["maxPods"], 50);
+        assert_eq!(found["clusterDomain"], "a.test");
+        assert_eq!(found["rotateCertificates"], false);
+        assert_eq!(
+            found["authentication"]["x509"]["clientCAFile"],
+            "/h/data/pki/ca.crt"
+        );
+        assert_eq!(found["authentication"]["anonymous"]["enabled"], false);
+        assert!(found.get("failSwapOn").is_none() && found.get("staticPodPath").is_none());
+    }
+
+    #[test]
+    fn only_another_network_uses_the_hosts_cni_directories() {
+        let text =
+            |builtin| containerd(&Config::below(Path::new("/h")), &PLATFORM, "pause", builtin);
+        assert!(text(true).contains("bin_dir = \"/h/data/bin\"\nconf_dir = \"/h/data/cni\""));
+        assert!(
+            text(false).contains("bin_dir = \"/h/opt/cni/bin\"\nconf_dir = \"/h/etc/cni/net.d\"")
+        );
+    }
+
+    #[test]
+    fn a_vip_is_never_a_node_address() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let mut desired: Desired = serde_json::from_value(
+            json!({"vips": ["fd00::1"], "pod_cidrs": ["10.244.0.0/16", "fd10::/56"]}),
+        )
+        .unwrap();
+        let found =
+            ["10.0.0.1", "10.0.0.5", "fe80::1", "fd00::1", "fd00::5"].map(|text| (ip(text), 24));
+        let own = ip("10.0.0.5");
+        assert_eq!(node_ips(own, &desired, &found), [own, ip("fd00::5")]);
+        assert_eq!(node_ips(own, &desired, &found[..4]), [own]);
+        desired.pod_cidrs.pop();
+        assert_eq!(node_ips(own, &desired, &found), [own]);
+    }
+}

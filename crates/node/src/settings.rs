@@ -1,0 +1,154 @@
+//! The changes to the host outside khanode's directories, other than the network's. Each is recorded before it is made.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use khactl_bundle::digest;
+use khactl_bundle::node::CNI_PLUGINS;
+use serde::{Deserialize, Serialize};
+
+use crate::config::Config;
+use crate::error::{Context, Result};
+use crate::state::Node;
+use crate::tool;
+
+pub(crate) const UNDO: &str = "host.json";
+/// The kubelet sets these when it starts.
+const KUBELET_SYSCTLS: [&str; 6] = [
+    "vm/overcommit_memory",
+    "vm/panic_on_oom",
+    "kernel/panic",
+    "kernel/panic_on_oops",
+    "kernel/keys/root_maxkeys",
+    "kernel/keys/root_maxbytes",
+];
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Undo {
+    modules: BTreeSet<String>,
+    /// The original values.
+    sysctls: BTreeMap<String, String>,
+    /// The digests of the plug-ins that were added.
+    plugins: BTreeMap<String, String>,
+}
+
+/// The modules that khanode needs and may load.
+pub(crate) fn unloaded_modules(config: &Config, pods: bool, builtin: bool) -> Vec<&'static str> {
+    let loadable = !config.nested && config.host("proc/modules").exists();
+    [
+        ("overlay", pods),
+        ("br_netfilter", pods),
+        ("vxlan", builtin),
+    ]
+    .into_iter()
+    .filter(|(name, needed)| loadable && *needed && !config.host("sys/module").join(name).exists())
+    .map(|(name, _)| name)
+    .collect()
+}
+
+pub(crate) async fn prepare_kernel(node: &Node, pods: bool, builtin: bool) -> Result<()> {
+    let modules = unloaded_modules(&node.config, pods, builtin);
+    let mut undo: Undo = node.load(UNDO)?;
+    undo.modules
+        .extend(modules.iter().copied().map(str::to_owned));
+    if pods && !node.config.nested {
+        for name in KUBELET_SYSCTLS {
+            undo.sysctls
+                .entry(name.to_owned())
+                .or_insert_with(|| tool::text(node.config.host("proc/sys").join(name)));
+        }
+    }
+    node.store(UNDO, &undo).await?;
+    for module in modules {
+        tool::run("modprobe", &[module]).await?;
+    }
+    Ok(())
+}
+
+/// Adds the plug-ins that another network expects and the host lacks.
+pub(crate) async fn add_plugins(node: &Node) -> Result<()> {
+    for name in CNI_PLUGINS {
+        let target = node.config.host("opt/cni/bin").join(name);
+        if target.symlink_metadata().is_err() {
+            let contents = std::fs::read(node.config.data("bin").join(name))
+                .context("read a CNI plug-in of the bundle")?;
+            let mut undo: Undo = node.load(UNDO)?;
+            undo.plugins
+                .insert(name.to_owned(), digest::of_bytes(&contents));
+            node.store(UNDO, &undo).await?;
+            node.write_at(target, &contents, 0o755).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Undoes the changes, and returns what remains.
+pub(crate) async fn undo(node: &Node) -> Vec<String> {
+    let config = &node.config;
+    let Ok(undo) = node.load::<Undo>(UNDO) else {
+        return vec!["kernel settings and CNI plug-ins: their record is unreadable".to_owned()];
+    };
+    let mut kept = Vec::new();
+    for (name, added) in undo.plugins {
+        let path = config.host("opt/cni/bin").join(name);
+        if let Ok(contents) = std::fs::read(&path)
+            && (digest::of_bytes(&contents) != added || std::fs::remove_file(&path).is_err())
+        {
+            kept.push(path.display().to_string());
+        }
+    }
+    if config.nested {
+        return kept;
+    }
+    for (name, value) in undo.sysctls {
+        if std::fs::write(config.host("proc/sys").join(&name), value).is_err() {
+            kept.push(format!("the sysctl {name}, until the next reboot"));
+        }
+    }
+    for module in undo.modules {
+        if has_devices(config, &module) || tool::run("modprobe", &["-r", &module]).await.is_err() {
+            kept.push(format!("the kernel module {module}, which is in use"));
+        }
+    }
+    kept
+}
+
+/// The kernel would unload a network module even while another application's devices depend on it.
+fn has_devices(config: &Config, module: &str) -> bool {
+    let kind = format!(
+        "DEVTYPE={}",
+        if module == "br_netfilter" {
+            "bridge"
+        } else {
+            module
+        }
+    );
+    let devices = config.host("sys/class/net");
+    tool::names_in(&devices)
+        .iter()
+        .any(|name| tool::text(devices.join(name).join("uevent")).contains(&kind))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_plugins_of_others_are_neither_replaced_nor_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let node = Node::new(Config::below(root.path()));
+        for name in CNI_PLUGINS {
+            node.config.put(&format!("data/bin/{name}"), "ours");
+        }
+        node.config.put("opt/cni/bin/bridge", "earlier");
+        add_plugins(&node).await.unwrap();
+        let contents = || {
+            ["bridge", "portmap", "loopback"]
+                .map(|name| tool::text(node.config.host("opt/cni/bin").join(name)))
+        };
+        assert_eq!(contents(), ["earlier", "ours", "ours"]);
+        node.config.put("opt/cni/bin/portmap", "later");
+        assert_eq!(undo(&node).await.len(), 1);
+        assert_eq!(contents(), ["earlier", "later", ""]);
+    }
+}
