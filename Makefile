@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations chaos fuzz soak sim package docs machine-test vagrant-test
+.PHONY: help setup setup-build rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes chaos fuzz soak sim package docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -18,16 +18,17 @@ DATA := test(/^(backup|histories|rehearsal|repair|restore|restore_in_place)::/)
 GROUP_unit := not binary(e2e)
 GROUP_data := binary(e2e) and $(DATA)
 GROUP_lifecycle := binary(e2e) and test(/^lifecycle::/)
-GROUP_cluster := binary(e2e) and not ($(DATA) or test(/^lifecycle::/))
-IN_GROUP = $(if $(GROUP),$(or $(GROUP_$(GROUP)),$(error GROUP must be unit, data, lifecycle or cluster)),all())
+GROUP_nodes := binary(e2e) and test(/^nodes::/)
+GROUP_cluster := binary(e2e) and not ($(DATA) or test(/^(lifecycle|nodes)::/))
+IN_GROUP = $(if $(GROUP),$(or $(GROUP_$(GROUP)),$(error GROUP must be unit, data, lifecycle, nodes or cluster)),all())
 # What depends most on the release: flags, health endpoints, log lines and leader election.
 PER_RELEASE := test(/^(cluster|supervision|config)::/)
-# Lab workers need Kubernetes 1.32 or newer.
-ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(workers|lifecycle::upgrade)::/)) and $(QUICK)
+# Lab nodes and workers need Kubernetes 1.32 or newer.
+ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
 SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary crates/lab/src/node/*.sh
-KHACTL_WORKERS ?= 2
+KHACTL_NODES ?= $(or $(KHACTL_WORKERS),2)
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
 help: ## list the targets
@@ -46,23 +47,23 @@ kube: setup-build ## fetch Kubernetes 1.34.3 and the newest etcd 3.5, as a bundl
 	@scripts/kube
 
 # Naming a test, a small one, gives the dependencies the features that they have in the tests' build, so that neither build repeats the other.
-build: rocksdb ## compile khad, khavip and khactl
-	@echo "build: khad, khavip, khactl"
-	@$(ENV); cargo build --locked --workspace --bin khad --bin khavip --bin khactl --test root_realtime
+build: rocksdb ## compile khad, khavip, khanode and khactl
+	@echo "build: khad, khavip, khanode, khactl"
+	@$(ENV); cargo build --locked --workspace --bin khad --bin khavip --bin khanode --bin khactl --test root_realtime
 
 package: rocksdb ## build the release .deb and tarball into packages/ in the cache
 	@echo "package: compiling the release build (up to 30 minutes on two cores, the first time)"
-	@$(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl --bins
+	@$(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl-node -p khactl --bins
 	@packaging/build
 
-lab: build kube ## start three hosts and two workers, kill the VIP holder and the leader, print the outage, scale a Deployment
-	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --workers $(KHACTL_WORKERS)
+lab: build kube ## start three hosts and two nodes, kill the VIP holder and the leader, print the outage, scale a Deployment
+	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
 
 test: setup rocksdb kube ## unit, property and root tests, and an end-to-end test of each capability (as root)
 	@scripts/test '$(QUICK)'
 
 test-all: ## everything: test-long, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
-	@scripts/parts $(foreach group,unit data lifecycle cluster,'test-long GROUP=$(group)') test-upgrade test-rollout \
+	@scripts/parts $(foreach group,unit data lifecycle nodes cluster,'test-long GROUP=$(group)') test-upgrade test-rollout \
 	  $(foreach release,$(RELEASES),'test-releases RELEASES=$(release) BRIEF=1')
 
 test-long: setup rocksdb kube ## the tests of `make test` with repetitions and every variation, and Kubernetes 1.20
@@ -142,9 +143,13 @@ bench-operations: build kube package ## measure what writers and watches notice 
 	@$(ENV); cargo build --locked --workspace --bin khactl-bench-operations --test root_realtime
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-operations" --reconnect
 
+bench-nodes: build kube package ## measure a node's join, its idle agent, a Pod's watch over a lost host, and 1,000 simulated node agents
+	@$(ENV); cargo build --locked --workspace --bin khactl-bench-nodes --test root_realtime
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-nodes"
+
 test-releases: setup rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
-	  KHACTL_WORKERS=0 KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" scripts/test '$(ANY_RELEASE)'; done
+	  KHACTL_NODES=0 KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" scripts/test '$(ANY_RELEASE)'; done
 
 soak: build kube ## long-running tests: a thousand crashes, a kill at every step, every VIP fault twenty times
 	@scripts/released

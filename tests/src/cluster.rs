@@ -58,7 +58,7 @@ impl Cluster {
 
     /// Boots a lab with this bundle and otherwise these options.
     #[track_caller]
-    pub(crate) fn boot_lab(name: &str, bundle: &Path, mut options: LabOptions) -> Self {
+    pub fn boot_lab(name: &str, bundle: &Path, mut options: LabOptions) -> Self {
         diagnosis::keep_failures();
         let (kubernetes, _) = binaries::versions_in(bundle);
         let hosts = options.hosts;

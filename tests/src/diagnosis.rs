@@ -46,7 +46,7 @@ pub(crate) fn repeat_failures() {
 /// is called.
 pub(crate) fn print(cluster: &Cluster) {
     eprintln!("---- what the cluster was like ----");
-    for host in cluster.lab().hosts().iter().chain(cluster.lab().workers()) {
+    for host in cluster.lab().cluster_hosts() {
         let processes: Vec<_> = host
             .processes()
             .into_iter()
@@ -62,6 +62,8 @@ pub(crate) fn print(cluster: &Cluster) {
             print_status(host);
         }
         print_logs(host.name(), &host.log_dir());
+        // The errors of a requested reboot.
+        print_logs(host.name(), &host.layout().disk);
     }
     repeat_failures();
 }

@@ -22,6 +22,11 @@ impl HostNetwork {
         Ok(Self { namespace })
     }
 
+    /// The namespace of a process, such as one in a Pod.
+    pub(crate) fn of_process(pid: u32) -> std::io::Result<Self> {
+        File::open(format!("/proc/{pid}/ns/net")).map(|namespace| Self { namespace })
+    }
+
     /// Moves the calling thread into the namespace permanently.
     pub fn enter(&self) -> anyhow::Result<()> {
         move_into_link_name_space(self.namespace.as_fd(), Some(LinkNameSpaceType::Network))

@@ -17,7 +17,7 @@ pub fn node_binaries() -> PathBuf {
 }
 
 #[track_caller]
-fn node_binaries_for(bundle: &Path) -> PathBuf {
+pub(crate) fn node_binaries_for(bundle: &Path) -> PathBuf {
     let (kubernetes, _) = binaries::versions_in(bundle);
     match NodeBinaries::new(&binaries::cache(), &kubernetes).and_then(NodeBinaries::fetch) {
         Ok(dir) => dir,

@@ -21,6 +21,12 @@ pub(crate) struct Binaries {
     /// The binaries and images of Kubernetes nodes.
     #[serde(default)]
     pub(crate) node: Option<PathBuf>,
+    /// The directory of the node bundle, in a lab whose hosts run `khanode`.
+    #[serde(default)]
+    pub(crate) node_bundle: Option<PathBuf>,
+    /// See [`crate::LabOptions::manual_reboots`].
+    #[serde(default)]
+    pub(crate) manual_reboots: bool,
     /// Further arguments for every `khad`.
     pub(crate) agent_args: Vec<String>,
 }
@@ -29,6 +35,11 @@ impl Binaries {
     /// The bundle's path inside a host.
     pub(crate) fn bundle_inside(&self) -> Option<PathBuf> {
         Some(Path::new(BUNDLES_DIR).join(self.bundle.as_ref()?.file_name()?))
+    }
+
+    /// The node bundle's path inside a host.
+    pub(crate) fn node_bundle_inside(&self) -> Option<PathBuf> {
+        Some(Path::new(BUNDLES_DIR).join(self.node_bundle.as_ref()?.file_name()?))
     }
 
     /// The search path of commands in a host. khactl's directory follows the bundle and the node's binaries: for an installed

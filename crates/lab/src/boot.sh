@@ -1,10 +1,11 @@
 # The first process of a lab host (pid 1 in its namespaces): lays the host's mounts, says that it is
 # ready and with which number the machine knows it, and then reaps orphans until the power cut.
-# Arguments: host name, its disk, folder of programs or "", folder of the bundle or "".
+# Arguments: host name, its disk, the directory of the binaries or "", the directory of each bundle.
 set -eu
 # Components run as other users, and need /etc and the bundle. On the machine, the disk's own mode keeps all of it private.
 umask 022
-host=$1 disk=$2 programs=$3 bundle=$4
+host=$1 disk=$2 programs=$3
+shift 3
 
 # The machine's /proc is still mounted here: it has this shell's number outside.
 read -r pid rest </proc/self/stat
@@ -17,11 +18,11 @@ mkdir -p "$staged"
 mount -t tmpfs -o mode=0755 tmpfs "$staged"
 mkdir "$staged/bin" "$staged/bundles"
 [ -z "$programs" ] || mount --bind "$programs" "$staged/bin"
-if [ -n "$bundle" ]; then
+for bundle; do
   inside="$staged/bundles/$(basename "$bundle")"
   mkdir "$inside"
   mount --bind "$bundle" "$inside"
-fi
+done
 
 # The machine's /etc with this host's own changes over it, so that users that one host makes are not
 # the others'. A whole copy is slow while the disk is busy: only where it cannot carry an overlay.
@@ -41,6 +42,15 @@ mount --bind "$disk/log" /var/log/khactl
 mount -t tmpfs -o mode=0755 tmpfs /run/khactl
 mount -n --move "$staged" /opt/khactl
 echo "$host" >/etc/hostname
+
+# The agents detect a reboot by a new boot id.
+cat /proc/sys/kernel/random/uuid >/opt/khactl/boot_id
+mount --bind /opt/khactl/boot_id /proc/sys/kernel/random/boot_id
+# The reboot command only makes a request. This process keeps the pipe open, so its reader on the machine exits with the host.
+mkfifo -m 0600 /opt/khactl/reboot.pipe
+exec 3<>/opt/khactl/reboot.pipe
+printf '#!/bin/sh\n: >/opt/khactl/reboot.requested && echo >/opt/khactl/reboot.pipe\n' >/opt/khactl/reboot
+chmod +x /opt/khactl/reboot
 
 # /sys of this network namespace, with the machine's cgroups where they were.
 mkdir /opt/khactl/cgroup

@@ -25,8 +25,11 @@ pub enum LabError {
     /// The worker count exceeds the address range.
     #[error("a lab supports at most {WORKERS_MAX} workers, not {workers}")]
     WorkerCount { workers: usize },
+    /// The node count exceeds the address range.
+    #[error("a lab supports at most {WORKERS_MAX} nodes, not {nodes}")]
+    NodeCount { nodes: usize },
     /// Lab nodes cannot run this Kubernetes.
-    #[error("lab workers need Kubernetes 1.{minor_min} or newer, and the bundle has {version}")]
+    #[error("lab nodes need Kubernetes 1.{minor_min} or newer, and the bundle has {version}")]
     NodeVersion {
         /// The bundle's version.
         version: String,
@@ -41,7 +44,7 @@ pub enum LabError {
     },
     /// The machine's root cgroup does not delegate what a kubelet needs.
     #[error(
-        "lab workers need cgroup controllers that this machine does not delegate; enable them with: echo '{missing}' >/sys/fs/cgroup/cgroup.subtree_control"
+        "lab nodes need cgroup controllers that this machine does not delegate; enable them with: echo '{missing}' >/sys/fs/cgroup/cgroup.subtree_control"
     )]
     NodeControllers {
         /// The controllers, each with a leading `+`.

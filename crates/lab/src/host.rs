@@ -9,6 +9,7 @@
 //! It holds no state of its own: whether a host is on is read from the kernel, so that any
 //! process may work on any lab.
 
+mod reboot;
 mod stopping;
 
 use std::fs;
@@ -174,6 +175,7 @@ impl LabHost {
             &self.binaries,
             self.nodes.is_some(),
         )?;
+        self.serve_reboot_request()?;
         let Some(nodes) = &self.nodes else {
             return Ok(());
         };
@@ -327,6 +329,9 @@ impl LabHost {
         ]);
         command.args(["--", "setpriv", "--pdeathsig", "KILL", "--", binary]);
         command.env("PATH", self.binaries.path_variable());
+        // Never inherited: the agents must not reboot or configure the machine.
+        command.env("KHACTL_REBOOT_COMMAND", reboot::COMMAND);
+        command.env("KHACTL_NODE_NESTED", "1");
         Ok(command)
     }
 
@@ -404,7 +409,8 @@ impl LabHost {
     }
 
     fn has_agent(&self) -> bool {
-        self.layout.role == Role::ControlPlane && self.binaries.dir.is_some()
+        // As on a real host with the package, a node has an idle khad.
+        matches!(self.layout.role, Role::ControlPlane | Role::Node) && self.binaries.dir.is_some()
     }
 
     /// The init process, if the host is on.

@@ -57,7 +57,6 @@ impl InitProcess {
         node: bool,
     ) -> Result<Self> {
         let cgroup = HostCgroup::create(&host.netns, node).map(|cgroup| cgroup.procs_file());
-        let path_of = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
         let spawn_error = |source| LabError::Spawn {
             binary: "sh".to_owned(),
             source,
@@ -71,7 +70,8 @@ impl InitProcess {
             .args(["--propagation", "private", "--"])
             .args(["bash", "-c", BOOT, "lab-init", &host.name])
             .arg(&host.disk)
-            .args([path_of(&binaries.dir), path_of(&binaries.bundle)])
+            .arg(binaries.dir.clone().unwrap_or_default())
+            .args(binaries.bundle.iter().chain(&binaries.node_bundle))
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         // The host may outlive the caller, so it must not inherit locks or pipes.

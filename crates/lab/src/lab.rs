@@ -33,9 +33,16 @@ pub struct LabOptions {
     pub hosts: usize,
     /// Workers, `w1` to `wN`; at most [`crate::WORKERS_MAX`].
     pub workers: usize,
+    /// Nodes, `n1` to `nN`; at most [`crate::WORKERS_MAX`].
+    pub nodes: usize,
     /// The result of [`crate::NodeBinaries::fetch`]. With it, workers and control-plane hosts run containerd and are ready for
     /// `kubeadm join`; the kubelet of a control-plane host registers with the control-plane taint.
     pub node_binaries: Option<PathBuf>,
+    /// The result of [`crate::NodeBinaries::node_bundle`]. With it and `node_binaries`, nodes and control-plane hosts run an idle
+    /// `khanode` instead. Hosts see it as [`Lab::node_bundle_inside`].
+    pub node_bundle: Option<PathBuf>,
+    /// The lab does not act on reboot requests; the caller polls [`LabHost::requests_reboot`].
+    pub manual_reboots: bool,
     /// The directory with `khad`, `khavip` and `khactl`. Without it hosts boot without an agent.
     pub binaries_dir: Option<PathBuf>,
     /// The bundle's directory; hosts see it as [`Lab::bundle_inside`].
@@ -51,7 +58,10 @@ impl Default for LabOptions {
         Self {
             hosts: 3,
             workers: 0,
+            nodes: 0,
             node_binaries: None,
+            node_bundle: None,
+            manual_reboots: false,
             binaries_dir: None,
             bundle: None,
             agent_args: Vec::new(),
@@ -66,7 +76,7 @@ pub struct Lab {
     name: LabName,
     binaries: Arc<Binaries>,
     switch: Switch,
-    /// The control-plane hosts, then the workers, then the client.
+    /// The control-plane hosts, then the workers, the nodes and the client.
     hosts: Vec<LabHost>,
     owned: bool,
 }
@@ -76,7 +86,7 @@ impl Lab {
     /// waits for their agents to listen.
     pub fn up(name: &str, options: LabOptions) -> Result<Self> {
         let name = LabName::new(name)?;
-        let layouts = hosts_of(&name, options.hosts, options.workers)?;
+        let layouts = hosts_of(&name, options.hosts, options.workers, options.nodes)?;
         if !geteuid().is_root() {
             return Err(LabError::NotRoot);
         }
@@ -101,6 +111,8 @@ impl Lab {
                 .as_deref()
                 .map(canonical)
                 .transpose()?,
+            node_bundle: options.node_bundle.as_deref().map(canonical).transpose()?,
+            manual_reboots: options.manual_reboots,
             agent_args: options.agent_args,
         };
         let owner = if options.keep {
@@ -112,6 +124,7 @@ impl Lab {
             name: name.clone(),
             hosts: options.hosts,
             workers: options.workers,
+            nodes: options.nodes,
             binaries,
             owner,
         };
@@ -130,7 +143,7 @@ impl Lab {
     pub fn open(name: &str) -> Result<Self> {
         let name = LabName::new(name)?;
         let state = LabState::read(&name)?;
-        let layouts = hosts_of(&name, state.hosts, state.workers)?;
+        let layouts = hosts_of(&name, state.hosts, state.workers, state.nodes)?;
         Ok(Self::assemble(state, layouts))
     }
 
@@ -152,17 +165,11 @@ impl Lab {
     /// Takes a lab down by name, disks included, whatever state it is in; nothing happens if
     /// there is none.
     pub fn take_down(name: &LabName) -> Result<()> {
+        // Reboots run in the switch's namespace, and would create a host's namespace again.
+        kill_all_in(&layout::switch_netns(name))?;
         for netns in namespaces_of(name) {
             let file = Path::new(NETNS_DIR).join(&netns);
-            if let Some(wanted) = identity(&file) {
-                deadline::until(&format!("all processes in {netns} are dead"), KILL, || {
-                    let left = all_in("net", wanted);
-                    for process in &left {
-                        process.signal(Signal::KILL);
-                    }
-                    Ok(left.is_empty().then_some(()))
-                })?;
-            }
+            kill_all_in(&netns)?;
             // A concurrent sweep may have removed it.
             if let Err(error) = tool::run("ip", &["netns", "del", &netns])
                 && file.exists()
@@ -213,13 +220,29 @@ impl Lab {
 
     /// The control-plane hosts, `cp1` first.
     pub fn hosts(&self) -> &[LabHost] {
-        let is_control_plane = |host: &LabHost| host.layout().role == Role::ControlPlane;
-        &self.hosts[..self.hosts.partition_point(is_control_plane)]
+        self.with_role(Role::ControlPlane)
     }
 
     /// The workers, `w1` first.
     pub fn workers(&self) -> &[LabHost] {
-        &self.hosts[self.hosts().len()..self.hosts.len() - 1]
+        self.with_role(Role::Worker)
+    }
+
+    /// The nodes, `n1` first.
+    pub fn nodes(&self) -> &[LabHost] {
+        self.with_role(Role::Node)
+    }
+
+    /// Every host except the client.
+    pub fn cluster_hosts(&self) -> &[LabHost] {
+        &self.hosts[..self.hosts.len() - 1]
+    }
+
+    fn with_role(&self, role: Role) -> &[LabHost] {
+        self.hosts
+            .chunk_by(|one, next| one.layout().role == next.layout().role)
+            .find(|group| group[0].layout().role == role)
+            .unwrap_or_default()
     }
 
     /// One host by name, the client too.
@@ -249,6 +272,11 @@ impl Lab {
         self.binaries.bundle_inside()
     }
 
+    /// The node bundle's path inside every host.
+    pub fn node_bundle_inside(&self) -> Option<PathBuf> {
+        self.binaries.node_bundle_inside()
+    }
+
     pub(crate) fn switch(&self) -> &Switch {
         &self.switch
     }
@@ -261,6 +289,11 @@ impl Lab {
     /// See [`LabHost::stop`].
     pub fn stop(&self, host: &str, grace: Duration) -> Result<()> {
         self.host(host)?.stop(grace)
+    }
+
+    /// See [`LabHost::reboot`].
+    pub fn reboot(&self, host: &str) -> Result<()> {
+        self.host(host)?.reboot()
     }
 
     /// See [`LabHost::kill`].
@@ -380,8 +413,10 @@ impl Lab {
         let switch = Switch::new(&state.name);
         let binaries = Arc::new(state.binaries);
         let is_node = |layout: &layout::HostLayout| layout.role != Role::Client;
+        let agents = binaries.node_bundle.is_some();
         let nodes = binaries.node.clone().map(|binaries| Nodes {
             binaries,
+            agents,
             addresses: layouts
                 .iter()
                 .filter(|layout| is_node(layout))
@@ -412,6 +447,19 @@ impl Drop for Lab {
             let _ = Self::take_down(&self.name);
         }
     }
+}
+
+fn kill_all_in(netns: &str) -> Result<()> {
+    let Some(wanted) = identity(&Path::new(NETNS_DIR).join(netns)) else {
+        return Ok(());
+    };
+    deadline::until(&format!("all processes in {netns} are dead"), KILL, || {
+        let left = all_in("net", wanted);
+        for process in &left {
+            process.signal(Signal::KILL);
+        }
+        Ok(left.is_empty().then_some(()))
+    })
 }
 
 fn namespaces_of(name: &LabName) -> Vec<String> {

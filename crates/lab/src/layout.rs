@@ -22,6 +22,7 @@ pub(crate) const PREFIX_LEN6: u8 = 64;
 const CLIENT_OCTET: u8 = 200;
 const OBSERVER_OCTET: u8 = 201;
 const FIRST_HOST_OCTET: u8 = 11;
+const FIRST_NODE_OCTET: u8 = 111;
 const FIRST_WORKER_OCTET: u8 = 151;
 
 /// Where `ip netns` keeps named namespaces.
@@ -34,8 +35,10 @@ const DISK_DIR: &str = "/var/lib/khactl-lab";
 pub enum Role {
     /// Runs khad.
     ControlPlane,
-    /// Runs Pods, and no khad.
+    /// Joins with kubeadm, and runs no khad.
     Worker,
+    /// Joins with khactl, and runs khanode.
+    Node,
     /// Stays outside the cluster.
     Client,
 }
@@ -43,7 +46,7 @@ pub enum Role {
 /// What is known of one host before it exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostLayout {
-    /// `cp1`, `cp2`, …, `w1`, … or `client`; also its port's name on the switch.
+    /// `cp1`, `cp2`, …, `w1`, …, `n1`, … or `client`; also its port's name on the switch.
     pub name: String,
     pub role: Role,
     /// Its address on `eth0`, prefix length 24.
@@ -78,13 +81,21 @@ impl HostLayout {
     }
 }
 
-/// The control-plane hosts of a lab in order, then the workers, then the client.
-pub(crate) fn hosts_of(lab: &LabName, hosts: usize, workers: usize) -> Result<Vec<HostLayout>> {
+/// The control-plane hosts of a lab in order, then the workers, the nodes and the client.
+pub(crate) fn hosts_of(
+    lab: &LabName,
+    hosts: usize,
+    workers: usize,
+    nodes: usize,
+) -> Result<Vec<HostLayout>> {
     if hosts == 0 || hosts > HOSTS_MAX {
         return Err(LabError::HostCount { hosts });
     }
     if workers > WORKERS_MAX {
         return Err(LabError::WorkerCount { workers });
+    }
+    if nodes > WORKERS_MAX {
+        return Err(LabError::NodeCount { nodes });
     }
     let mut all: Vec<_> = (FIRST_HOST_OCTET..)
         .zip(1..=hosts)
@@ -96,6 +107,11 @@ pub(crate) fn hosts_of(lab: &LabName, hosts: usize, workers: usize) -> Result<Ve
         (FIRST_WORKER_OCTET..)
             .zip(1..=workers)
             .map(|(octet, number)| HostLayout::new(lab, format!("w{number}"), Role::Worker, octet)),
+    );
+    all.extend(
+        (FIRST_NODE_OCTET..)
+            .zip(1..=nodes)
+            .map(|(octet, number)| HostLayout::new(lab, format!("n{number}"), Role::Node, octet)),
     );
     all.push(HostLayout::new(
         lab,
@@ -145,7 +161,7 @@ mod tests {
     #[test]
     fn hosts_are_numbered_from_one_and_addressed_from_eleven() {
         let lab = LabName::new("lab").unwrap();
-        let hosts = hosts_of(&lab, 3, 1).unwrap();
+        let hosts = hosts_of(&lab, 3, 1, 1).unwrap();
         let seen: Vec<_> = hosts
             .iter()
             .map(|host| format!("{} {} {} {}", host.name, host.address, host.netns, host.mac))
@@ -157,6 +173,7 @@ mod tests {
                 "cp2 10.77.0.12 kh-lab-cp2 02:6b:68:00:00:0c",
                 "cp3 10.77.0.13 kh-lab-cp3 02:6b:68:00:00:0d",
                 "w1 10.77.0.151 kh-lab-w1 02:6b:68:00:00:97",
+                "n1 10.77.0.111 kh-lab-n1 02:6b:68:00:00:6f",
                 "client 10.77.0.200 kh-lab-client 02:6b:68:00:00:c8",
             ]
         );
@@ -165,9 +182,15 @@ mod tests {
 
     #[test]
     fn the_largest_lab_has_no_address_twice_and_leaves_the_vip_alone() {
-        let hosts = hosts_of(&LabName::new("big").unwrap(), HOSTS_MAX, WORKERS_MAX).unwrap();
+        let hosts = hosts_of(
+            &LabName::new("big").unwrap(),
+            HOSTS_MAX,
+            WORKERS_MAX,
+            WORKERS_MAX,
+        )
+        .unwrap();
         let addresses: BTreeSet<_> = hosts.iter().map(|host| host.address).collect();
-        assert_eq!(addresses.len(), HOSTS_MAX + WORKERS_MAX + 1);
+        assert_eq!(addresses.len(), HOSTS_MAX + 2 * WORKERS_MAX + 1);
         assert!(!addresses.contains(&VIP));
         assert!(hosts.iter().all(|host| host.address6 != VIP6));
     }
@@ -175,9 +198,10 @@ mod tests {
     #[test]
     fn a_lab_without_hosts_or_with_too_many_is_refused() {
         let lab = LabName::new("lab").unwrap();
-        assert!(hosts_of(&lab, 0, 0).is_err());
-        assert!(hosts_of(&lab, HOSTS_MAX + 1, 0).is_err());
-        assert!(hosts_of(&lab, 1, WORKERS_MAX + 1).is_err());
+        assert!(hosts_of(&lab, 0, 0, 0).is_err());
+        assert!(hosts_of(&lab, HOSTS_MAX + 1, 0, 0).is_err());
+        assert!(hosts_of(&lab, 1, WORKERS_MAX + 1, 0).is_err());
+        assert!(hosts_of(&lab, 1, 0, WORKERS_MAX + 1).is_err());
     }
 
     #[test]

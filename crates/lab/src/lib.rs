@@ -15,7 +15,8 @@
 //! ```
 //!
 //! Workers `w1`, `w2`, … start at 10.77.0.151. With [`LabOptions::node_binaries`], workers and control-plane hosts can
-//! join a cluster as Kubernetes nodes.
+//! join a cluster with kubeadm. Nodes `n1`, `n2`, … start at 10.77.0.111. With [`LabOptions::node_bundle`], they and the control-plane
+//! hosts run `khanode`.
 //!
 //! A lab never changes the machine's own network, `/etc` or khactl's directories. It leaves
 //! three empty mount points there (`/var/lib/khactl`, `/var/log/khactl`, `/run/khactl`) and

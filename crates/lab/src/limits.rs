@@ -3,5 +3,5 @@
 /// More hosts than any quorum needs, and far below the VIP's own address.
 pub const HOSTS_MAX: usize = 50;
 
-/// Workers fit between the VIP and the client.
+/// This many nodes and this many workers fit between the VIP and the client.
 pub const WORKERS_MAX: usize = 40;

@@ -1,13 +1,14 @@
-//! Lab hosts as Kubernetes nodes: containerd with locally built images, a Pod network, and a kubelet that a stock
-//! `kubeadm join` starts.
+//! Lab hosts as Kubernetes nodes: either an idle `khanode`, or containerd with locally built images, a Pod network, and a kubelet
+//! that a stock `kubeadm join` starts.
 //!
 //! | script | runs | job |
 //! |---|---|---|
 //! | `fetch.sh` | on the machine, once | fetches binaries and builds images into the cache |
 //! | `boot.sh` | in the host, at every boot | private directories, routes and configuration |
-//! | `services.sh` | in the node's mount and cgroup namespaces | runs containerd and the kubelet |
+//! | `services.sh` | in the node's mount and cgroup namespaces | runs `khanode`, or containerd and the kubelet |
 //! | `systemctl.sh` | in the host, called by kubeadm | starts and stops the kubelet |
 
+mod bundle;
 pub(crate) mod cgroups;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -93,6 +94,8 @@ impl NodeBinaries {
 #[derive(Debug, Clone)]
 pub(crate) struct Nodes {
     pub(crate) binaries: PathBuf,
+    /// Whether all but the workers run `khanode`.
+    pub(crate) agents: bool,
     pub(crate) addresses: Vec<Ipv4Addr>,
 }
 
@@ -106,12 +109,16 @@ impl Nodes {
     ) -> Result<()> {
         let taints = match host.role {
             Role::ControlPlane => format!("{CONTROL_PLANE_ROLE}:NoSchedule"),
-            Role::Worker | Role::Client => String::new(),
+            Role::Worker | Role::Node | Role::Client => String::new(),
         };
         bash.args(["-c", BOOT, "lab-node"])
             .args([&host.disk, &self.binaries])
             .args([host.address.to_string(), taints])
             .args(self.addresses.iter().map(Ipv4Addr::to_string))
+            .env(
+                "AGENT",
+                (self.agents && host.role != Role::Worker).to_string(),
+            )
             .env("SERVICES", SERVICES)
             .env("SYSTEMCTL", SYSTEMCTL)
             .env(

@@ -45,6 +45,8 @@ pub(crate) struct LabState {
     pub(crate) hosts: usize,
     #[serde(default)]
     pub(crate) workers: usize,
+    #[serde(default)]
+    pub(crate) nodes: usize,
     #[serde(rename = "programs")]
     pub(crate) binaries: Binaries,
     /// `None`: the lab stays up until it is taken down explicitly.
@@ -99,7 +101,7 @@ pub struct HostStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LabStatus {
     pub name: LabName,
-    /// The control-plane hosts in order, then the workers and the client.
+    /// The control-plane hosts in order, then the workers, the nodes and the client.
     pub hosts: Vec<HostStatus>,
     /// Every direction that is cut.
     pub cuts: Vec<Cut>,
@@ -128,6 +130,7 @@ mod tests {
             name: LabName::new("lab").unwrap(),
             hosts: 3,
             workers: 2,
+            nodes: 1,
             binaries: Binaries {
                 bundle: Some("/b/v1.20.2".into()),
                 ..Binaries::default()

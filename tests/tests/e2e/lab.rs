@@ -25,9 +25,9 @@ fn long_the_quick_starts_lab_works_word_for_word() {
     assert_eq!(create.script, "make lab");
     let output = reader.run(LAB_ALONE).ok();
     assert!(output.contains(" writes acknowledged, 0 lost"), "{output}");
-    // `make test-releases` turns the workers off.
-    if std::env::var_os("KHACTL_WORKERS").is_none_or(|workers| workers != "0") {
-        assert!(output.contains("w2: the node is Ready"), "{output}");
+    // `make test-releases` turns the nodes off.
+    if std::env::var_os("KHACTL_NODES").is_none_or(|nodes| nodes != "0") {
+        assert!(output.contains("n2: the node is Ready"), "{output}");
         assert!(output.contains("scaled from 2 to 4 replicas"), "{output}");
         assert!(output.contains(" connections served, 0 failed"), "{output}");
     }

@@ -16,6 +16,7 @@ mod lifecycle;
 mod manifests;
 mod membership;
 mod monitoring;
+mod nodes;
 mod operations;
 mod partition;
 mod preflight;

@@ -23,6 +23,8 @@ pub enum LabCommand {
     Kill(LabHostArgs),
     /// Boot a host that is off
     Start(LabHostArgs),
+    /// Shut down a host gracefully and boot it again
+    Reboot(LabHostArgs),
     /// Freeze a host to simulate a hang
     Pause(LabHostArgs),
     /// Resume a paused host
@@ -59,7 +61,15 @@ pub struct LabUpArgs {
     /// Number of control-plane hosts
     #[arg(long, value_name = "NUMBER", default_value_t = 3)]
     pub hosts: usize,
-    /// Number of workers (w1, w2, …); with workers, the control-plane hosts also become tainted nodes
+    /// Number of nodes (n1, n2, …) that khactl runs; with nodes, the control-plane hosts also become tainted nodes
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        default_value_t = 0,
+        conflicts_with = "workers"
+    )]
+    pub nodes: usize,
+    /// Number of workers (w1, w2, …) that join with kubeadm; with workers, the control-plane hosts also become tainted nodes
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub workers: usize,
     /// The bundle directory [default: the default release, downloaded once into ~/.cache/khactl]
@@ -120,7 +130,15 @@ pub struct LabDemoArgs {
     /// Which lab
     #[command(flatten)]
     pub lab: LabName,
-    /// Number of workers for a Deployment that is scaled while a control-plane host is down
+    /// Number of nodes for a Deployment that is scaled while a control-plane host is down
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        default_value_t = 0,
+        conflicts_with = "workers"
+    )]
+    pub nodes: usize,
+    /// Like --nodes, with workers that join with kubeadm
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub workers: usize,
     /// The bundle directory [default: the default release, downloaded once into ~/.cache/khactl]

@@ -1,24 +1,51 @@
 #!/usr/bin/env bash
-# Prepares a lab host as a Kubernetes node, once per boot. Runs inside the host; returns when containerd has the images.
+# Prepares a lab host as a Kubernetes node, once per boot. Runs inside the host; returns when khanode listens, or containerd has the images.
 # Arguments: its disk, the directory that fetch.sh created, its address, the kubelet's taints or "", the addresses of all nodes.
-# Environment: SERVICES and SYSTEMCTL (the text of those scripts), LEGACY_CGROUPS (one "CONTROLLERS DIRECTORY" per line).
+# Environment: SERVICES and SYSTEMCTL (the text of those scripts), LEGACY_CGROUPS (one "CONTROLLERS DIRECTORY" per line),
+# AGENT (true: the host runs khanode; false: it joins with kubeadm), KHACTL_REBOOT_COMMAND.
 set -euo pipefail
 # As under systemd: containers that do not run as root read what this script, containerd and the kubelet create.
 umask 022
 disk=$1/node programs=$2 address=$3 taints=$4
 shift 4
 
+# start_services NAME SOCKET: returns when that service listens.
+start_services() {
+  # The services start in the node's cgroups, which a cgroup namespace shows to them as the roots.
+  (
+    if [ -f /sys/fs/cgroup/cgroup.controllers ]; then
+      sed 's/[^ ]*/+&/g' /sys/fs/cgroup/cgroup.controllers >/sys/fs/cgroup/cgroup.subtree_control
+      mkdir /sys/fs/cgroup/node
+      echo 0 >/sys/fs/cgroup/node/cgroup.procs
+    fi
+    while read -r _ directory; do [ -z "$directory" ] || echo 0 >"$directory/cgroup.procs"; done <<<"$LEGACY_CGROUPS"
+    exec env -i PATH="$PATH" LEGACY_CGROUPS="$LEGACY_CGROUPS" AGENT="$AGENT" ADDRESS="$address" \
+      KHACTL_REBOOT_COMMAND="$KHACTL_REBOOT_COMMAND" setsid unshare --cgroup --mount /opt/khactl/init/lab-node
+  ) </dev/null >>/var/log/khactl/node.log 2>&1 &
+  local supervisor=$!
+
+  until [ -S "$2" ]; do
+    if ! kill -0 "$supervisor" 2>/dev/null || [ "$SECONDS" -gt 120 ]; then
+      echo "$1 did not start:" >&2
+      tail -q -n 10 /var/log/khactl/{node,"$1"}.log >&2
+      exit 1
+    fi
+    sleep 0.05
+  done
+}
+
 mkdir /opt/khactl/{node,init}
 mount --bind -o ro "$programs" /opt/khactl/node
 printf '%s' "$SERVICES" >/opt/khactl/init/lab-node
-printf '%s' "$SYSTEMCTL" >/opt/khactl/init/systemctl
+$AGENT || printf '%s' "$SYSTEMCTL" >/opt/khactl/init/systemctl
 chmod +x /opt/khactl/init/*
 
 # The machine's kubelet and runtime, if it has any, keep their files. /var/lib is last because the disk lies below it.
-mkdir -p /etc/kubernetes "$disk"/{kubernetes/manifests,run,var/log,var/lib}
+mkdir -p /etc/{kubernetes,cni} "$disk"/{kubernetes/manifests,cni,run,var/log,var/lib}
 mount --bind "$disk/kubernetes" /etc/kubernetes
+mount --bind "$disk/cni" /etc/cni
 mount -t tmpfs -o mode=0755 tmpfs "$disk/run"
-for directory in /run /var/log /var/lib; do
+for directory in /opt /run /var/log /var/lib; do
   mkdir -p "$disk$directory/khactl"
   mount -n --rbind "$directory/khactl" "$disk$directory/khactl"
   mount -n --rbind "$disk$directory" "$directory"
@@ -30,12 +57,29 @@ echo 'nameserver 10.77.0.200' >/etc/resolv.conf
 printf '127.0.0.1 localhost\n::1 localhost\n%s %s\n' "$address" "$HOSTNAME" >/etc/hosts
 md5sum <<<"$HOSTNAME" | cut -c-32 >/etc/machine-id
 
-# The Pods of 10.77.0.N are in 10.244.N.0/24. Lab hosts have no default route, so Services need a route too.
+# Lab hosts have no default route, so Services need one of their own.
+ip route add 10.96.0.0/12 dev eth0 src "$address"
+mkdir /run/node
+
+if $AGENT; then
+  [ ! -d /proc/sys/net/ipv6 ] || ip route add fd96::/108 dev eth0
+  # The machine may have no iptables, but kube-proxy's image has.
+  if [ ! -e /var/lib/lab-iptables/unpacked ]; then
+    mkdir -p /var/lib/lab-iptables
+    tar -xOf /opt/khactl/node/images/kube-proxy.tar layer.tar | tar -x --ignore-zeros -C /var/lib/lab-iptables --exclude kube-proxy
+    touch /var/lib/lab-iptables/unpacked
+  fi
+  for name in ip{,6}tables{,-save,-restore}; do
+    printf '#!/bin/sh\nexec %s /var/lib/lab-iptables /usr/local/bin/%s "$@"\n' "$(command -v chroot)" "$name" >"/opt/khactl/init/$name"
+    chmod +x "/opt/khactl/init/$name"
+  done
+  start_services khanode /run/khactl/khanode.sock
+  exit
+fi
+
+# The Pods of 10.77.0.N are in 10.244.N.0/24.
 echo 1 >/proc/sys/net/ipv4/ip_forward
-{
-  echo "route add 10.96.0.0/12 dev eth0 src $address"
-  for node; do [ "$node" = "$address" ] || echo "route add 10.244.${node##*.}.0/24 via $node"; done
-} | ip -batch -
+for node; do [ "$node" = "$address" ] || echo "route add 10.244.${node##*.}.0/24 via $node"; done | ip -batch -
 nft -f - <<END
 table ip lab {
   chain postrouting {
@@ -86,26 +130,7 @@ echo "--node-ip=$address ${taints:+--register-with-taints=$taints}" >/run/node/k
 mkfifo /run/node/kubelet.wake
 [ ! -f /etc/kubernetes/kubelet.conf ] || touch /run/node/kubelet.enabled
 
-# The services start in the node's cgroups, which a cgroup namespace shows to them as the roots.
-(
-  if [ -f /sys/fs/cgroup/cgroup.controllers ]; then
-    sed 's/[^ ]*/+&/g' /sys/fs/cgroup/cgroup.controllers >/sys/fs/cgroup/cgroup.subtree_control
-    mkdir /sys/fs/cgroup/node
-    echo 0 >/sys/fs/cgroup/node/cgroup.procs
-  fi
-  while read -r _ directory; do [ -z "$directory" ] || echo 0 >"$directory/cgroup.procs"; done <<<"$LEGACY_CGROUPS"
-  exec env -i PATH="$PATH" LEGACY_CGROUPS="$LEGACY_CGROUPS" setsid unshare --cgroup --mount /opt/khactl/init/lab-node
-) </dev/null >>/var/log/khactl/node.log 2>&1 &
-supervisor=$!
-
-until [ -S /run/containerd/containerd.sock ]; do
-  if ! kill -0 "$supervisor" 2>/dev/null || [ "$SECONDS" -gt 120 ]; then
-    echo "containerd did not start:" >&2
-    tail -q -n 10 /var/log/khactl/{node,containerd}.log >&2
-    exit 1
-  fi
-  sleep 0.05
-done
+start_services containerd /run/containerd/containerd.sock
 if [ ! -e /var/lib/containerd/imported ]; then
   for image in /opt/khactl/node/images/*.tar; do
     ctr -n k8s.io images import --snapshotter "$snapshotter" "$image" >/dev/null

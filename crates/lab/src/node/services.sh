@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs and restarts a lab node's containerd and kubelet. boot.sh starts this script in new mount and cgroup namespaces,
-# which keep both away from the machine's cgroups, sysctls and directories.
+# Runs and restarts a lab node's khanode, or its containerd and kubelet. boot.sh starts this script in new mount and cgroup
+# namespaces, which keep them away from the machine's cgroups, sysctls and directories.
 set -euo pipefail
 
 # Only the node's own cgroups are mounted. The kubelet and runc would otherwise find the machine's in mountinfo.
@@ -37,6 +37,13 @@ if [ ! -d /lib/modules ]; then
   mount -t overlay -o "lowerdir=/run/node/lib:$lib" overlay "$lib"
 fi
 mount --make-rshared /
+
+# khanode must find no kubelet or runtime but those of its bundle.
+while $AGENT; do
+  PATH=/opt/khactl/init:/usr/sbin:/usr/bin:/sbin:/bin KHACTL_NODE_NESTED=1 \
+    /opt/khactl/bin/khanode --host-name "$HOSTNAME" --advertise-address "$ADDRESS" >>/var/log/khactl/khanode.log 2>&1 || true
+  sleep 1
+done
 
 # The flags of kubeadm's systemd drop-in, and the lab's own. Without a kubeconfig the kubelet runs standalone.
 run_kubelet() {

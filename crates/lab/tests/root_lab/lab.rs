@@ -378,6 +378,22 @@ fn the_bundle_is_executable_for_an_unprivileged_user_at_its_fixed_path() {
     fs::remove_dir_all(closed).unwrap();
 }
 
+#[test]
+fn a_reboot_changes_the_boot_id_of_that_host_only() {
+    let lab = lab("reboot", 2);
+    let (rebooted, other) = (&lab.hosts()[0], &lab.hosts()[1]);
+    let before = [rebooted.boot_id().unwrap(), other.boot_id().unwrap()];
+    assert_ne!(before[0], before[1]);
+    let command = output_of(&lab, "cp1", "echo $KHACTL_REBOOT_COMMAND");
+    assert_eq!(command, "/opt/khactl/reboot\n");
+    output_of(&lab, "cp1", &command);
+    assert!(rebooted.requests_reboot() && !other.requests_reboot());
+    rebooted.reboot().unwrap();
+    assert!(!rebooted.requests_reboot());
+    assert_ne!(rebooted.boot_id().unwrap(), before[0]);
+    assert_eq!(other.boot_id().unwrap(), before[1]);
+}
+
 /// A directory with mode 0700 of this test.
 fn tempdir(name: &str) -> PathBuf {
     let path = PathBuf::from(format!("/tmp/khactl-lab-{name}-{}", std::process::id()));

@@ -9,10 +9,10 @@ use anyhow::ensure;
 use khactl_lab::LabHost;
 use khactl_lab::measure::now_us;
 use khactl_tests::Cluster;
+use khactl_tests::process::{resident_mib, spent};
 
 use crate::figure::{Figure, Target, Unit};
 use crate::milestone::seconds_between;
-use crate::process::{resident_mib, spent};
 
 /// A cluster that has just formed still settles: controllers fill their caches, balancers see the last
 /// hosts. Not measured.

@@ -12,7 +12,6 @@ mod https;
 mod idle;
 mod milestone;
 mod outage;
-mod process;
 mod recipe;
 mod report;
 mod rollout;

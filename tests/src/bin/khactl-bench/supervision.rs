@@ -9,10 +9,10 @@ use anyhow::ensure;
 use khactl_lab::Signal;
 use khactl_lab::measure::now_us;
 use khactl_tests::Cluster;
+use khactl_tests::process::spent;
 
 use crate::figure::{Figure, Target, Unit};
 use crate::milestone::seconds_between;
-use crate::process::spent;
 
 /// The length of a sample. CPU time has a resolution of 10 ms, which is 0.07 % of a core over it.
 const WINDOW: Duration = Duration::from_secs(15);

@@ -1,6 +1,7 @@
 //! What an operator types while the faults last.
 
 use anyhow::{Context, Result};
+use khactl_lab::LabHost;
 use khactl_tests::{BundleCopy, Cluster, Running, SPEC};
 use tempfile::TempDir;
 
@@ -59,8 +60,15 @@ impl<'a> Operator<'a> {
         } else {
             ""
         };
+        // A new verbosity also starts a rollout on the nodes.
+        let nodes = if self.cluster.lab().nodes().is_empty() {
+            String::new()
+        } else {
+            let sections = self.cluster.node_sections("controlPlane: none");
+            format!("{sections}    kubelet: {{config: {{logging: {{verbosity: {verbosity}}}}}}}\n")
+        };
         format!(
-            "{base}    scheduler: {{extraArgs: {{v: '{verbosity}'}}}}\n{repair}  security: {{encryptSecrets: true}}\n  \
+            "{base}    scheduler: {{extraArgs: {{v: '{verbosity}'}}}}\n{nodes}{repair}  security: {{encryptSecrets: true}}\n  \
              backup: {{recipients: [{}], targets: {{share: {{directory: {share}}}}}}}\n",
             self.recipient
         )
@@ -121,6 +129,22 @@ impl<'a> Operator<'a> {
                 format!("--bundle {} {confirmed}", self.next_bundle.path()),
             ),
             Command::Rotate(key) => ("certs rotate-ca", format!("{key} {confirmed}")),
+            Command::Reboot => {
+                let all = cluster.lab().cluster_hosts().iter().map(LabHost::name);
+                let others: Vec<_> = all.filter(|other| *other != host).collect();
+                (
+                    "reboot",
+                    format!("{} --timeout {LONG_TIMEOUT}", others.join(" ")),
+                )
+            }
+            Command::BeginMaintenance(target) => (
+                "maintenance begin",
+                format!("{} --timeout {TIMEOUT}", names[target]),
+            ),
+            Command::BeginNodeMaintenance => {
+                let target = cluster.lab().nodes().first().map_or(host, LabHost::name);
+                ("maintenance begin", format!("{target} --timeout {TIMEOUT}"))
+            }
             Command::Restore => {
                 let revision = restores.insert(self.await_backup(host));
                 (

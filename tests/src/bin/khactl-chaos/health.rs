@@ -36,6 +36,14 @@ fn shortfall(status: &ClusterStatus, hosts: usize) -> Option<String> {
             running.kind, running.host, running.step
         ));
     }
+    if let Some(host) = status.maintenance.first() {
+        return Some(format!("{host} is in maintenance"));
+    }
+    if let Some(nodes) = &status.nodes
+        && nodes.ready.min(nodes.up_to_date) < nodes.total
+    {
+        return Some(format!("not every node is ready and up to date: {nodes:?}"));
+    }
     if !status.waiting.is_empty() {
         return Some(format!("waiting: {}", status.waiting));
     }

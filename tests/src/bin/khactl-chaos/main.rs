@@ -17,8 +17,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
+use khactl_lab::LabOptions;
 use khactl_sys::clock::boottime;
-use khactl_tests::{Cluster, Random, built_bundle, bundle_of};
+use khactl_tests::{Cluster, Random, binaries_dir, built_bundle, bundle_of, node_lab};
 
 use commands::Operator;
 use disk::Disk;
@@ -52,6 +53,14 @@ struct Arguments {
     /// The number of hosts
     #[arg(long, value_name = "N", env = "KHACTL_CHAOS_HOSTS", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=7))]
     hosts: u8,
+    /// The number of nodes; commands affect them, and faults do not
+    #[arg(
+        long,
+        value_name = "N",
+        env = "KHACTL_CHAOS_NODES",
+        default_value_t = 1
+    )]
+    nodes: usize,
     /// The time that the cluster may take to converge after a round
     #[arg(long, value_name = "N", default_value_t = 120)]
     converge_seconds: u32,
@@ -90,12 +99,23 @@ fn main() -> Result<ExitCode> {
     } else {
         built_bundle()
     };
-    let cluster = Cluster::boot_with("chaos", schedule.hosts, &bundle);
+    let mut options = match arguments.nodes {
+        0 => LabOptions {
+            hosts: schedule.hosts,
+            binaries_dir: Some(binaries_dir()),
+            ..LabOptions::default()
+        },
+        nodes => node_lab(schedule.hosts, nodes, &bundle),
+    };
+    // A boot must mount the host's disk, and must not coincide with the start of a fault.
+    options.manual_reboots = true;
+    let cluster = Cluster::boot_lab("chaos", &bundle, options);
     for host in cluster.lab().hosts() {
         Disk(host).create()?;
     }
     let operator = Operator::new(&cluster, repair)?;
     cluster.form_from(&operator.spec(0));
+    cluster.join_nodes();
     cluster.put_canary();
 
     let mut report = Report::default();
@@ -140,7 +160,7 @@ fn main() -> Result<ExitCode> {
 }
 
 fn save_logs(cluster: &Cluster, directory: &Path) -> Result<()> {
-    for host in cluster.lab().hosts() {
+    for host in cluster.lab().cluster_hosts() {
         let copy = directory.join(host.name());
         fs::create_dir_all(&copy)?;
         for entry in fs::read_dir(host.log_dir())? {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use khactl_lab::measure::micros;
 use khactl_lab::oracle::Oracle;
-use khactl_lab::{Power, VIP};
+use khactl_lab::{LabHost, Power, Role, VIP};
 use khactl_model::status::ClusterStatus;
 use khactl_sys::clock::boottime;
 use khactl_tests::{Cluster, Running};
@@ -212,6 +212,12 @@ impl<'a> Run<'a> {
             let now = boottime();
             if let Some(status) = self.cluster.leaders_status() {
                 self.resume_paused(&status);
+                for host in &status.maintenance {
+                    self.cluster.khactl(
+                        &status.seen_by,
+                        &["maintenance", "end", host, "--timeout=30s"],
+                    );
+                }
             }
             let reason = health::unconverged(self.cluster)
                 .or_else(|| self.undetected_corruption())
@@ -246,11 +252,12 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Lets time pass, and restarts khad as systemd would.
+    /// Lets time pass, and reboots hosts and restarts khad as systemd would.
     fn supervise_for(&mut self, time: Duration, round: &Round) {
         let end = boottime() + time;
         while boottime() < end {
             thread::sleep(POLL.min(end.saturating_sub(boottime())));
+            self.reboot_on_request();
             for (index, host) in self.cluster.lab().hosts().iter().enumerate() {
                 if host.power() != Power::On || !host.processes_named("khad").is_empty() {
                     continue;
@@ -266,6 +273,41 @@ impl<'a> Run<'a> {
                 self.start_agent(index);
             }
         }
+    }
+
+    fn reboot_on_request(&mut self) {
+        let lab = self.cluster.lab();
+        if lab
+            .hosts()
+            .iter()
+            .filter(|host| host.requests_reboot())
+            .count()
+            > 1
+        {
+            self.report
+                .violation("several members reboot at the same time".to_owned());
+        }
+        for (index, host) in lab.cluster_hosts().iter().enumerate() {
+            if host.power() != Power::On || !host.requests_reboot() {
+                continue;
+            }
+            self.cluster.step(&format!("  {} reboots", host.name()));
+            self.report.add("reboots", 1);
+            if let Err(error) = self.reboot(index, host) {
+                self.report
+                    .violation(format!("cannot reboot {}: {error:#}", host.name()));
+            }
+        }
+    }
+
+    fn reboot(&self, index: usize, host: &LabHost) -> Result<()> {
+        if host.layout().role == Role::Node {
+            return Ok(host.reboot()?);
+        }
+        host.stop(POLL)?;
+        Disk(host).boot()?;
+        self.start_agent(index);
+        Ok(())
     }
 
     fn start_agent(&self, index: usize) {

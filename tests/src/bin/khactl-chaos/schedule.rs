@@ -48,6 +48,8 @@ pub(crate) enum Kind {
     Rotation,
     /// A restore in place, to a recent revision
     Restore,
+    /// `khactl reboot` and `khactl maintenance`
+    Reboot,
 }
 
 /// What a host stores.
@@ -114,13 +116,19 @@ pub(crate) enum Command {
     TransferLeader(usize),
     TransferVip(usize),
     Restart(&'static str),
-    ApplyConfig { verbosity: usize },
+    ApplyConfig {
+        verbosity: usize,
+    },
     CreateToken,
     Repair(usize),
     Etcd(&'static str),
     UpgradeOrRollBack,
     Rotate(&'static str),
     Restore,
+    /// Of every member and node but the host that runs it.
+    Reboot,
+    BeginMaintenance(usize),
+    BeginNodeMaintenance,
 }
 
 /// Faults that begin and end together.
@@ -187,6 +195,7 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             Kind::Upgrade,
             Kind::Rotation,
             Kind::Restore,
+            Kind::Reboot,
         ]);
         let runs_command =
             !commands.is_empty() && !rolls_back && (waves.is_empty() || (self.dice)(2) == 0);
@@ -199,8 +208,10 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
                 Command::UpgradeOrRollBack | Command::Rotate(_) => {
                     self.seconds(HEAD_START_SECONDS_MAX)
                 }
-                // A restore moves the files that damage and corruption look for.
-                Command::Restore if first.is_some_and(|kind| transient.contains(&kind)) => {
+                // A restore moves the files that damage and corruption look for, and a reboot stops the etcd that they use.
+                Command::Restore | Command::Reboot
+                    if first.is_some_and(|kind| transient.contains(&kind)) =>
+                {
                     self.seconds(GAP_SECONDS_MAX)
                 }
                 _ => Duration::ZERO,
@@ -242,7 +253,12 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
                 older: (self.dice)(2) == 0,
             },
             Kind::Corruption => Fault::Corruption,
-            Kind::Command | Kind::Maintenance | Kind::Upgrade | Kind::Rotation | Kind::Restore => {
+            Kind::Command
+            | Kind::Maintenance
+            | Kind::Upgrade
+            | Kind::Rotation
+            | Kind::Restore
+            | Kind::Reboot => {
                 return None;
             }
         })
@@ -258,6 +274,15 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             Kind::Upgrade => return Command::UpgradeOrRollBack,
             Kind::Rotation => return Command::Rotate(self.pick(&KEYS)),
             Kind::Restore => return Command::Restore,
+            Kind::Reboot => {
+                let member = Command::BeginMaintenance((self.dice)(self.hosts));
+                return self.pick(&[
+                    Command::Reboot,
+                    Command::Reboot,
+                    member,
+                    Command::BeginNodeMaintenance,
+                ]);
+            }
             _ => {}
         }
         let (host, component) = ((self.dice)(self.hosts), self.pick(&COMPONENTS));

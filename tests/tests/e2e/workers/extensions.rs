@@ -17,7 +17,7 @@ apiVersion: v1
 kind: Pod
 metadata: {name: extension, namespace: default, labels: {app: extension}}
 spec:
-  nodeName: w1
+  nodeName: NODE_NAME
   volumes: [{name: host, hostPath: {path: /}}]
   containers:
   - name: extension
@@ -80,21 +80,23 @@ spec:
   metrics: [{type: External, external: {metric: {name: queue_length}, target: {type: AverageValue, averageValue: '10'}}}]
 ";
 
-pub(crate) fn deploy(cluster: &Cluster) {
+pub(crate) fn deploy(cluster: &Cluster, node: &str) {
     let binary = binaries_dir().join("khactl-extension");
     assert!(binary.is_file(), "{} is not built", binary.display());
     let create = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=extension \
         -addext subjectAltName=DNS:webhook.default.svc,DNS:metrics.default.svc \
         -keyout /etc/khactl/tls.key -out /etc/khactl/tls.crt";
     cluster
-        .run("w1", "openssl", &create.split(' ').collect::<Vec<_>>())
+        .run(node, "openssl", &create.split(' ').collect::<Vec<_>>())
         .ok();
     let certificate =
-        fs::read(cluster.host("w1").etc_dir().join("tls.crt")).expect("a certificate");
+        fs::read(cluster.host(node).etc_dir().join("tls.crt")).expect("a certificate");
     apply(
         cluster,
         "extension",
-        &EXTENSION.replace("CA_BUNDLE", &STANDARD.encode(certificate)),
+        &EXTENSION
+            .replace("NODE_NAME", node)
+            .replace("CA_BUNDLE", &STANDARD.encode(certificate)),
     );
 }
 

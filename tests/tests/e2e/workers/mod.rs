@@ -3,7 +3,7 @@
 
 mod certificates;
 mod dns;
-mod extensions;
+pub(crate) mod extensions;
 mod failures;
 mod rollouts;
 mod web;
@@ -39,7 +39,7 @@ fn workloads_run_on_workers_and_survive_lost_hosts() {
     rollouts::deploy(&cluster);
     join(&cluster, &["w2", "cp1", "cp2"], &command);
     web::deploy(&cluster);
-    extensions::deploy(&cluster);
+    extensions::deploy(&cluster, "w1");
 
     certificates::are_approved_only_for_a_nodes_own_addresses(&cluster);
     certificates::of_clients_are_renewed(&cluster);

@@ -39,6 +39,7 @@ pub(super) fn boot(
     name: &str,
     hosts: usize,
     workers: usize,
+    nodes: usize,
     bundle: Option<&Path>,
     keep: bool,
     output: Output,
@@ -48,18 +49,36 @@ pub(super) fn boot(
         None => default_bundle(output)?,
     };
     let version = manifest(&bundle)?.kubernetes;
-    let node_binaries = (workers > 0)
-        .then(|| node_binaries(name, &version))
-        .transpose()?;
+    let binaries_dir = binaries_dir(nodes > 0)?;
+    let context = failed("prepare the nodes");
+    let (mut node_binaries, mut node_bundle) = (None, None);
+    if workers > 0 || nodes > 0 {
+        let binaries = NodeBinaries::new(&cache()?, &version).map_err(&context)?;
+        if !binaries.is_cached() {
+            line(&format!(
+                "lab {name}: fetching the kubelet, containerd and the images (once)"
+            ))?;
+        }
+        if nodes > 0 {
+            node_bundle = Some(binaries.node_bundle().map_err(&context)?);
+        }
+        node_binaries = Some(binaries.fetch().map_err(&context)?);
+    }
     line(&format!(
         "lab {name}: booting {}",
-        khactl_errors::counted(hosts.saturating_add(workers), "host", "hosts")
+        khactl_errors::counted(
+            hosts.saturating_add(workers).saturating_add(nodes),
+            "host",
+            "hosts"
+        )
     ))?;
     let options = LabOptions {
         hosts,
         workers,
+        nodes,
         node_binaries,
-        binaries_dir: Some(binaries_dir()?),
+        node_bundle,
+        binaries_dir: Some(binaries_dir),
         bundle: Some(bundle),
         keep,
         ..LabOptions::default()
@@ -76,18 +95,7 @@ fn default_bundle(output: Output) -> Result<PathBuf, Failure> {
     Ok(chosen.path)
 }
 
-fn node_binaries(name: &str, version: &str) -> Result<PathBuf, Failure> {
-    let context = failed("prepare the workers");
-    let binaries = NodeBinaries::new(&cache()?, version).map_err(&context)?;
-    if !binaries.is_cached() {
-        line(&format!(
-            "lab {name}: fetching the kubelet, containerd and the images (once)"
-        ))?;
-    }
-    binaries.fetch().map_err(&context)
-}
-
-/// init on the first host, join on the others at the same moment, the client's kubeconfig, and the nodes if there are workers.
+/// init on the first host, join on the others at the same moment, the client's kubeconfig, and the nodes or workers.
 pub(super) fn form(lab: &Lab) -> Result<(), Failure> {
     let first = &lab.hosts()[0];
     let write = |path: &Path, text: &str| {
@@ -122,10 +130,14 @@ pub(super) fn form(lab: &Lab) -> Result<(), Failure> {
     }
     let kubeconfig = ask(lab, first.name(), &["kubeconfig"])?;
     write(&lab.client().etc_dir().join("kubeconfig"), &kubeconfig)?;
-    if lab.workers().is_empty() {
+    if !runs_pods(lab) {
         return Ok(());
     }
     nodes::join_all(lab)
+}
+
+fn runs_pods(lab: &Lab) -> bool {
+    !lab.nodes().is_empty() || !lab.workers().is_empty()
 }
 
 /// Suggested next commands, which can be run as printed.
@@ -135,10 +147,10 @@ pub(super) fn how_to_use(lab: &Lab) -> String {
         name => format!(" --name {name}"),
     };
     let khactl = invocation();
-    let objects = if lab.workers().is_empty() {
-        "namespaces"
-    } else {
+    let objects = if runs_pods(lab) {
         "nodes,pods"
+    } else {
+        "namespaces"
     };
     format!(
         "\nthe API is available at https://{VIP}:{PORT}; from the machine outside the cluster:\n\
@@ -250,6 +262,12 @@ fn spec(lab: &Lab) -> Result<String, Failure> {
         .map_err(failed("find the bundle in the lab"))?;
     let outside = root.join(inside.strip_prefix("/").unwrap_or(&inside));
     let version = manifest(&outside)?.kubernetes;
+    let nodes = lab.node_bundle_inside().map(|bundle| {
+        format!(
+            "  nodes:\n    bundle: {}\n    controlPlane: tainted\n",
+            bundle.display()
+        )
+    });
     Ok(format!(
         "apiVersion: khactl.io/v1alpha1\n\
          kind: Cluster\n\
@@ -260,12 +278,13 @@ fn spec(lab: &Lab) -> Result<String, Failure> {
          \x20   addresses: [{VIP}/24]\n\
          \x20 controlPlane:\n\
          \x20   kubernetesVersion: {version}\n\
-         \x20   bundle: {bundle}\n{addons}{security}",
-        addons = if lab.workers().is_empty() { "" } else { ADDONS },
-        security = if lab.workers().is_empty() {
-            ""
-        } else {
+         \x20   bundle: {bundle}\n{nodes}{addons}{security}",
+        nodes = nodes.unwrap_or_default(),
+        addons = if runs_pods(lab) { ADDONS } else { "" },
+        security = if runs_pods(lab) {
             khactl_model::spec::RECOMMENDED_SECURITY
+        } else {
+            ""
         },
         name = lab.name(),
         bundle = inside.display(),
@@ -302,19 +321,22 @@ fn cache() -> Result<PathBuf, Failure> {
     Ok(Path::new(&home).join(".cache/khactl"))
 }
 
-/// The directory of `khactl`, which must also contain `khad` and `khavip`.
-fn binaries_dir() -> Result<PathBuf, Failure> {
+/// The directory of `khactl`, which must also contain `khad`, `khavip` and, for nodes, `khanode`.
+fn binaries_dir(for_nodes: bool) -> Result<PathBuf, Failure> {
     let unknown = |cause: String| {
         Failure::new(
             codes::LAB_STEP_FAILED,
-            "find khad and khavip",
+            "find the agents",
             cause,
-            "put khactl, khad and khavip in one directory",
+            "put khactl, khad, khavip and khanode in one directory",
         )
     };
     let binary = std::env::current_exe().map_err(|error| unknown(chain(&error)))?;
     let dir = binary.parent().unwrap_or(Path::new("/")).to_owned();
-    for name in ["khad", "khavip"] {
+    for name in ["khad", "khavip"]
+        .into_iter()
+        .chain(for_nodes.then_some("khanode"))
+    {
         if !dir.join(name).is_file() {
             return Err(unknown(format!("there is no {name} in {}", dir.display())));
         }

@@ -48,6 +48,7 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
         &args.lab.name,
         HOSTS,
         args.workers,
+        args.nodes,
         args.bundle.as_deref(),
         !args.down,
         output,

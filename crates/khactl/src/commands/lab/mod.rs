@@ -42,6 +42,7 @@ pub(super) fn run(command: &LabCommand, output: Output) -> Result<ExitCode, Fail
         LabCommand::Heal(args) => hosts::act(args, "heal", khactl_lab::Lab::heal),
         LabCommand::Kill(args) => hosts::act(args, "kill", khactl_lab::Lab::kill),
         LabCommand::Start(args) => hosts::act(args, "start", khactl_lab::Lab::start),
+        LabCommand::Reboot(args) => hosts::act(args, "reboot", khactl_lab::Lab::reboot),
         LabCommand::Pause(args) => hosts::act(args, "pause", khactl_lab::Lab::pause),
         LabCommand::Resume(args) => hosts::act(args, "resume", khactl_lab::Lab::resume),
         LabCommand::Down(lab) => hosts::down(lab),
@@ -55,6 +56,7 @@ fn up(args: &LabUpArgs, output: Output) -> Result<(), Failure> {
         &args.lab.name,
         args.hosts,
         args.workers,
+        args.nodes,
         args.bundle.as_deref(),
         true,
         output,
@@ -93,15 +95,15 @@ fn failed(context: &str) -> impl Fn(LabError) -> Failure {
             ),
             LabError::NodeVersion { .. } => (
                 codes::LAB_BUNDLE_MISSING,
-                "pass a newer --bundle, or --workers 0",
+                "pass a newer --bundle, or omit --nodes and --workers",
             ),
             LabError::NodeFetch { .. } => (
                 codes::LAB_STEP_FAILED,
-                "check the network and the apt sources, or pass --workers 0",
+                "check the network and the apt sources, or omit --nodes and --workers",
             ),
             LabError::NodeControllers { .. } => (
                 codes::LAB_ACTION_FAILED,
-                "run that command as root, or pass --workers 0",
+                "run that command as root, or omit --nodes and --workers",
             ),
             _ => (
                 codes::LAB_ACTION_FAILED,

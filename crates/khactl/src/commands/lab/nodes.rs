@@ -1,4 +1,4 @@
-//! Joins the workers and the control-plane hosts as Kubernetes nodes, with the command that khactl prints for users.
+//! Joins a lab's hosts as Kubernetes nodes, with the commands that khactl prints for users.
 
 use std::process::Stdio;
 use std::thread;
@@ -21,22 +21,29 @@ struct WorkerToken {
 
 /// Returns when every node is Ready and kube-proxy and CoreDNS are available.
 pub(super) fn join_all(lab: &Lab) -> Result<(), Failure> {
-    let create = ["token", "create", "--role", "worker", "-o", "json"];
-    let created = ask(lab, lab.hosts()[0].name(), &create)?;
-    let token: WorkerToken = serde_json::from_str(&created).map_err(|error| {
-        Failure::new(
-            codes::LAB_STEP_FAILED,
-            "read the worker token",
-            chain(&error),
-            "use khactl and khad of the same version",
-        )
+    let kubeadm = lab
+        .nodes()
+        .is_empty()
+        .then(|| kubeadm_command(lab))
+        .transpose()?;
+    line(if kubeadm.is_some() {
+        "joining the nodes with kubeadm"
+    } else {
+        "joining the nodes"
     })?;
-    line("joining the nodes with kubeadm")?;
+    // With `spec.nodes`, khad makes its own host a node.
+    let add = |host: &LabHost| {
+        if let Some(command) = &kubeadm {
+            join(host, command)?;
+        } else if host.layout().role == Role::Node {
+            let create = ["token", "create", "--role=node", "--print-join-command"];
+            join(host, &ask(lab, lab.hosts()[0].name(), &create)?)?;
+        }
+        await_ready(lab, host, kubeadm.is_some())
+    };
     thread::scope(|scope| {
-        let nodes = lab.hosts().iter().chain(lab.workers());
-        let joins: Vec<_> = nodes
-            .map(|host| scope.spawn(|| join(lab, host, &token.join_command)))
-            .collect();
+        let nodes = lab.cluster_hosts().iter();
+        let joins: Vec<_> = nodes.map(|host| scope.spawn(|| add(host))).collect();
         joins.into_iter().try_for_each(|join| {
             join.join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -47,9 +54,23 @@ pub(super) fn join_all(lab: &Lab) -> Result<(), Failure> {
     line("kube-proxy and CoreDNS are running")
 }
 
-fn join(lab: &Lab, host: &LabHost, command: &str) -> Result<(), Failure> {
+fn kubeadm_command(lab: &Lab) -> Result<String, Failure> {
+    let create = ["token", "create", "--role", "worker", "-o", "json"];
+    let created = ask(lab, lab.hosts()[0].name(), &create)?;
+    let token: WorkerToken = serde_json::from_str(&created).map_err(|error| {
+        Failure::new(
+            codes::LAB_STEP_FAILED,
+            "read the worker token",
+            chain(&error),
+            "use khactl and khad of the same version",
+        )
+    })?;
+    Ok(token.join_command)
+}
+
+fn join(host: &LabHost, command: &str) -> Result<(), Failure> {
     let name = host.name();
-    let context = format!("kubeadm join on {name}");
+    let context = format!("join {name} as a node");
     let advice = format!("khactl lab exec {name} -- tail /var/log/khactl/kubelet.log");
     let unjoined = |cause: &str| Failure::new(codes::LAB_STEP_FAILED, &context, cause, &advice);
     let joined = host
@@ -62,10 +83,15 @@ fn join(lab: &Lab, host: &LabHost, command: &str) -> Result<(), Failure> {
     if !joined.status.success() {
         return Err(unjoined(String::from_utf8_lossy(&joined.stderr).trim()));
     }
+    Ok(())
+}
+
+fn await_ready(lab: &Lab, host: &LabHost, with_kubeadm: bool) -> Result<(), Failure> {
+    let name = host.name();
     let node = format!("node/{name}");
-    // kubeadm may return before the kubelet has registered.
+    // A join may return before the kubelet has registered.
     kubectl(lab, &["wait", &node, "--for=create", "--timeout=3m"])?;
-    if host.layout().role == Role::ControlPlane {
+    if with_kubeadm && host.layout().role == Role::ControlPlane {
         // A kubelet may not give itself this label.
         kubectl(lab, &["label", &node, &format!("{CONTROL_PLANE_ROLE}=")])?;
     }

@@ -36,9 +36,9 @@ pub(super) struct Scaling {
 }
 
 impl<'a> Workload<'a> {
-    /// Returns when the Service answers the client; `None` in a lab without workers.
+    /// Returns when the Service answers the client; `None` in a lab without nodes or workers.
     pub(super) fn deploy(lab: &'a Lab) -> Result<Option<Self>, Failure> {
-        let Some(worker) = lab.workers().first() else {
+        let Some(worker) = lab.nodes().iter().chain(lab.workers()).next() else {
             return Ok(None);
         };
         print_progress(&format!("deploying web with {REPLICAS_BEFORE} replicas"))?;

@@ -1,0 +1,100 @@
+//! Nodes that khactl runs, with real kubelets and containerd. `make bench-nodes` measures how long things take.
+
+mod access;
+mod joining;
+mod lifecycle;
+mod network;
+mod operations;
+
+use std::time::Duration;
+
+use khactl_tests::{Cluster, Outcome, SOON, built_bundle, bundle_of};
+
+const NODES: [&str; 2] = ["n1", "n2"];
+const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "n1", "n2"];
+
+/// The longest that a command which visits every host may take.
+const ROLLING: Duration = Duration::from_mins(12);
+
+#[test]
+fn bare_hosts_become_nodes_and_run_pods() {
+    let cluster = Cluster::boot_with_nodes("nodes", 3, 2, &built_bundle());
+    cluster.form_from(&(cluster.spec().yaml() + &cluster.node_sections("labels: {site: lab}")));
+    joining::a_token_admits_one_node(&cluster);
+    network::deploy(&cluster);
+    access::assert_confined(&cluster, "n1");
+    joining::labels_and_taints_are_set(&cluster);
+    network::carries_traffic(&cluster);
+    network::a_killed_agent_restarts_no_container(&cluster);
+    operations::a_node_reboots_if_required(&cluster);
+    access::remove_and_assert_revoked(&cluster, "n2");
+    joining::reset_leaves_nothing(&cluster, "n2");
+    network::watches_notice_the_lost_holder(&cluster);
+}
+
+#[test]
+fn long_a_service_answers_through_a_lost_holder_an_upgrade_a_rotation_and_reboots() {
+    let cluster = Cluster::boot_with_nodes("nodeslife", 3, 2, &bundle_of("v1.33.4"));
+    cluster.form_from(&(cluster.spec().yaml() + &cluster.node_sections("controlPlane: tainted")));
+    cluster.join_nodes();
+    network::deploy(&cluster);
+    network::carries_traffic(&cluster);
+    network::answers_during(&cluster, "the loss of the VIP's holder", || {
+        let lost = network::watches_notice_the_lost_holder(&cluster);
+        network::await_both_directions(&cluster, "http://web");
+        cluster.await_silent(&lost);
+        cluster.host(&lost).start().expect("a boot");
+    });
+    network::answers_during(&cluster, "the upgrade", || lifecycle::upgrade(&cluster));
+    network::answers_during(&cluster, "the rotation", || lifecycle::rotate_cas(&cluster));
+    network::answers_during(&cluster, "the reboots", || {
+        operations::every_host_reboots(&cluster)
+    });
+    network::api_servers_reach_extensions(&cluster, &ALL[..3]);
+}
+
+/// cp2 stays idle until the restore.
+#[test]
+fn long_dual_stack_nodes_are_added_to_a_cluster_and_outlive_its_hosts() {
+    let cluster = Cluster::boot_with_nodes("nodesdual", 2, 2, &built_bundle());
+    let ranges =
+        "  network: {podCidr: '10.244.0.0/16,fd44::/56', serviceCidr: '10.96.0.0/12,fd96::/108'}\n";
+    cluster
+        .init_with("cp1", &(cluster.spec().yaml() + ranges))
+        .ok();
+    cluster.client_kubeconfig("cp1");
+    let sections = format!("{ranges}{}", cluster.node_sections("controlPlane: none"));
+    cluster.apply_with(&sections);
+    network::await_aggregator_routing(&cluster, "cp1");
+    cluster.join_nodes();
+    assert_eq!(kubectl(&cluster, "get nodes -o name"), "node/n1\nnode/n2");
+    network::deploy(&cluster);
+    network::carries_traffic(&cluster);
+    network::carries_ipv6(&cluster);
+    network::status_reports_its_limits(&cluster);
+    operations::a_budget_pauses_a_rollout(&cluster, &sections);
+    operations::maintenance_drains_a_node(&cluster);
+    network::api_servers_reach_extensions(&cluster, &["cp1"]);
+    lifecycle::nodes_follow_a_restore_on_a_clean_host(&cluster);
+}
+
+/// Runs `khactl -o json` on cp1 with the words of a line.
+fn khactl(cluster: &Cluster, line: &str) -> Outcome {
+    let words: Vec<_> = ["-o", "json"].into_iter().chain(line.split(' ')).collect();
+    cluster.start("cp1", "khactl", &words).wait(ROLLING)
+}
+
+#[track_caller]
+fn kubectl(cluster: &Cluster, line: &str) -> String {
+    cluster.kubectl_until(&line.split(' ').collect::<Vec<_>>(), SOON * 2)
+}
+
+fn await_no_operation(cluster: &Cluster) {
+    khactl_tests::until("no operation runs", ROLLING, || {
+        let operations = cluster.leaders_status()?.operations;
+        operations
+            .iter()
+            .all(|found| found.state != "running")
+            .then_some(())
+    });
+}

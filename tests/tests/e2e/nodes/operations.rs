@@ -1,0 +1,108 @@
+//! Reboots, maintenance and rollouts.
+
+use khactl_tests::{Cluster, LONG, Running, until};
+
+use super::{ALL, NODES, ROLLING, await_no_operation, khactl, kubectl, network};
+
+fn boot_ids(cluster: &Cluster) -> [Option<String>; 5] {
+    ALL.map(|host| cluster.host(host).boot_id())
+}
+
+/// The hosts that are on, in another boot than before.
+fn rebooted(cluster: &Cluster, before: &[Option<String>]) -> Vec<&'static str> {
+    let hosts = ALL.into_iter().zip(boot_ids(cluster));
+    let changed = hosts.filter(|(_, id)| id.is_some() && !before.contains(id));
+    changed.map(|(host, _)| host).collect()
+}
+
+fn web_pods_on(cluster: &Cluster, node: &str) -> String {
+    kubectl(
+        cluster,
+        &format!("get pods -o name --selector=app=web --field-selector=spec.nodeName={node}"),
+    )
+}
+
+pub(super) fn a_node_reboots_if_required(cluster: &Cluster) {
+    let before = boot_ids(cluster);
+    // A lab node has a /run of its own.
+    cluster.sh("n2", "touch /run/reboot-required");
+    cluster.await_node("n2", "requires a reboot", |node| node.reboot_required);
+    khactl(cluster, "reboot --all --if-required").ok();
+    assert_eq!(rebooted(cluster, &before), ["n2"]);
+    assert_eq!(web_pods_on(cluster, "n2"), "");
+    cluster.await_nodes(&["n2"]);
+    network::await_answers(cluster, &["n2"]);
+    cluster.step("n2 was drained and rebooted, and its network is back");
+}
+
+pub(super) fn every_host_reboots(cluster: &Cluster) {
+    let before = boot_ids(cluster);
+    // The command ends when its own host reboots, and the operation continues.
+    let mut command = Some(cluster.start("cp1", "khactl", &["reboot", "--all"]));
+    until("every host has rebooted", ROLLING, || {
+        if let Some(ended) = command.take_if(Running::has_exited) {
+            cluster.step(&ended.wait(LONG).to_string());
+        }
+        let members = cluster.lab().hosts().iter();
+        let down = members.filter(|host| host.processes_named("etcd").is_empty());
+        assert!(down.count() <= 1, "etcd has lost its quorum");
+        (rebooted(cluster, &before) == ALL).then_some(())
+    });
+}
+
+pub(super) fn maintenance_drains_a_node(cluster: &Cluster) {
+    let busy = NODES
+        .into_iter()
+        .find(|node| !web_pods_on(cluster, node).is_empty());
+    let node = busy.expect("a node with a replica");
+    khactl(cluster, &format!("maintenance begin {node}")).ok();
+    assert_eq!(web_pods_on(cluster, node), "");
+    cluster.await_node(node, "is cordoned for maintenance", |found| {
+        found.state == "maintenance" && found.unschedulable
+    });
+    khactl(cluster, &format!("maintenance end {node}")).ok();
+    cluster.await_nodes(&NODES);
+}
+
+/// `sections` are those of the active spec, and end with `addons`.
+pub(super) fn a_budget_pauses_a_rollout(cluster: &Cluster, sections: &str) {
+    let require = |replicas: u32| {
+        let patch = serde_json::json!({"spec": {"minAvailable": replicas}});
+        kubectl(
+            cluster,
+            &format!("patch pdb/web-budget --type=merge -p {patch}"),
+        );
+    };
+    let capacities = || kubectl(cluster, "get nodes -o=jsonpath={..capacity.pods}");
+    require(2);
+    let pods = kubectl(
+        cluster,
+        "get pods --selector=app=web -o=jsonpath={.items[*].metadata.name}",
+    );
+    cluster.apply_with(&format!(
+        "{sections}    kubelet: {{config: {{maxPods: 77}}}}\n"
+    ));
+    let paused = until(
+        "the rollout pauses, and status names the budget and the Pod",
+        ROLLING,
+        || {
+            let status = cluster.leaders_status()?;
+            let text = format!("{status:?}");
+            let named =
+                text.contains("web-budget") && pods.split(' ').any(|pod| text.contains(pod));
+            status
+                .operations
+                .into_iter()
+                .find(|found| named && found.kind == "node-rollout" && found.paused)
+        },
+    );
+    assert_eq!(capacities(), "110 110");
+    require(1);
+    khactl(cluster, &format!("operation resume {}", paused.id)).ok();
+    until("both kubelets have the new limit", LONG, || {
+        (capacities() == "77 77").then_some(())
+    });
+    await_no_operation(cluster);
+    cluster.await_nodes(&NODES);
+    cluster.step("the kubelets' configuration is rolled out");
+}
