@@ -206,7 +206,7 @@ pub(super) fn await_aggregator_routing(cluster: &Cluster, member: &str) {
             .pid;
         fs::read_to_string(format!("/proc/{pid}/cmdline"))
             .ok()?
-            .find("--enable-aggregator-routing")
+            .find("--enable-aggregator-routing=true")
     });
     kubectl(cluster, "get --raw /readyz");
     await_no_operation(cluster);
