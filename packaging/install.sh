@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs khactl from its tarball on a system without dpkg, as root: programs, units, users, completions, man
-# pages. Run again it upgrades: the agent is restarted and khavip hands the VIP over; the other components are left as they are.
+# pages. Run again it upgrades: the agents are restarted and khavip hands the VIP over; the other components are left as they are.
 #
 #   ./install.sh             into /usr/local, units into /etc/systemd/system
 #   ./install.sh --remove    takes the same files away; data and what runs stay
@@ -13,13 +13,19 @@ UNITS=/etc/systemd/system
 [ "$(id -u)" = 0 ] || { echo "install: must be run as root" >&2; exit 1; }
 systemd=false
 [ -d /run/systemd/system ] && systemd=true
+# The tests also package earlier releases, which have no node agent.
+agents=khad
+[ ! -e usr/bin/khanode ] || agents="khad khanode"
 
 # Every file with its place, one pair a line. Where SELinux watches, systemd starts programs from bin and not from lib.
 files() {
-  printf '%s %s\n' usr/bin/khactl "$PREFIX/bin/khactl" usr/bin/khad "$PREFIX/bin/khad" \
-    usr/bin/khavip "$PREFIX/bin/khavip" usr/lib/khactl/stop-host "$PREFIX/bin/khactl-stop-host" \
-    lib/systemd/system/khad.service "$UNITS/khad.service" \
-    lib/systemd/system/khactl-shutdown.service "$UNITS/khactl-shutdown.service" \
+  for binary in usr/bin/*; do
+    echo "$binary $PREFIX/bin/${binary##*/}"
+  done
+  for unit in lib/systemd/system/*; do
+    echo "$unit $UNITS/${unit##*/}"
+  done
+  printf '%s %s\n' usr/lib/khactl/stop-host "$PREFIX/bin/khactl-stop-host" \
     usr/share/bash-completion/completions/khactl "$PREFIX/share/bash-completion/completions/khactl" \
     usr/share/zsh/vendor-completions/_khactl "$PREFIX/share/zsh/site-functions/_khactl" \
     usr/share/fish/vendor_completions.d/khactl.fish "$PREFIX/share/fish/vendor_completions.d/khactl.fish"
@@ -31,11 +37,11 @@ files() {
 if [ "${1:-}" = --remove ]; then
   if $systemd; then
     systemctl disable khactl-shutdown.service || true
-    systemctl disable --now khad.service || true
+    for agent in $agents; do systemctl disable --now "$agent.service" || true; done
   fi
   files | while read -r _ to; do rm -f "$to"; done
   if $systemd; then systemctl daemon-reload; fi
-  echo "install: removed; components keep running, and /etc/khactl, /var/lib/khactl and /var/log/khactl are kept"
+  echo "install: removed; components and Pods keep running, and /etc/khactl, /var/lib/khactl, /var/lib/khactl-node and /var/log/khactl are kept"
   exit
 fi
 
@@ -55,7 +61,7 @@ files | while read -r from to; do
   # Beside and over it: a program that runs keeps its own. It becomes root's, whoever unpacked the tarball.
   cp --remove-destination --preserve=mode,timestamps "$from" "$to.new"
   case "$to" in
-    */khad.service | */khactl-shutdown.service | */khactl-stop-host)
+    *.service | */khactl-stop-host)
       sed -i "s|/usr/bin/kha|$PREFIX/bin/kha|g; s|/usr/lib/khactl/stop-host|$PREFIX/bin/khactl-stop-host|g" "$to.new" ;;
   esac
   mv "$to.new" "$to"
@@ -68,8 +74,11 @@ for user in khactl-etcd khactl-apiserver khactl-controller-manager khactl-schedu
 done
 if $systemd; then
   systemctl daemon-reload
-  systemctl try-restart khad.service
-  systemctl enable --now khactl-shutdown.service khad.service
+  for agent in $agents; do
+    systemctl try-restart "$agent.service"
+    systemctl enable --now "$agent.service"
+  done
+  systemctl enable --now khactl-shutdown.service
   # A khavip of another program than this, perhaps a removed package's: SIGTERM hands the VIP over, and the agent starts the new one.
   if systemctl --quiet is-active khad.service; then
     for exe in /proc/[0-9]*/exe; do
@@ -82,5 +91,5 @@ if $systemd; then
   fi
   echo "install: khad is running; next: khactl preflight"
 else
-  echo "install: systemd is not running: start $PREFIX/bin/khad with your init system, and let its child processes keep running when it stops"
+  echo "install: systemd is not running: start $PREFIX/bin/khad and, on a node, $PREFIX/bin/khanode with your init system, and let their child processes keep running when they stop"
 fi

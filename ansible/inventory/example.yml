@@ -34,8 +34,10 @@ khactl_hosts:
     # khactl_etcd_version: v3.5.30
     # khactl_bundle_mirror: https://mirror.example.org
     # khactl_bundle_proxy: http://proxy.example.org:3128
-# To run Pods, add workers, and set khactl_kubernetes_version and the SSH variables for them too. See "Workers" in README.md.
-# khactl_workers:
+    # To run Pods on these hosts. The first host downloads the node bundle, unless you set khactl_nodes_bundle_source.
+    # khactl_nodes_enabled: true
+# More nodes, which need khactl_package and the SSH variables too. See "Nodes" in README.md.
+# khactl_managed_nodes:
 #   hosts:
-#     w1:
-#       ansible_host: 10.77.0.21
+#     n1:
+#       ansible_host: 10.77.0.31

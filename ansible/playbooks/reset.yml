@@ -3,7 +3,8 @@
 # cluster's name: -e khactl_really=prod. Packages stay, and bundles that Ansible did not bring; logs too with
 # -e khactl_keep_logs=true. If one host is not reached, none is cleaned: --limit '!cp3' leaves it out.
 - name: Delete the cluster and clean its hosts
-  hosts: khactl_hosts
+  # The pattern avoids a warning where the inventory has no nodes.
+  hosts: ~^khactl_(hosts|managed_nodes)$
   gather_facts: false
   become: true
   any_errors_fatal: true
@@ -13,9 +14,11 @@
   tasks:
     - name: Require the cluster's name as confirmation
       ansible.builtin.assert:
-        that: khactl_really | default('') == khactl_cluster_name
-        fail_msg: "this permanently deletes the cluster and its data: confirm with -e khactl_really={{ khactl_cluster_name }}"
+        that: khactl_really | default('') == khactl_name
+        fail_msg: "this permanently deletes the cluster and its data: confirm with -e khactl_really={{ khactl_name }}"
         quiet: true
+      vars:
+        khactl_name: "{{ khactl_cluster_name | default(hostvars[groups['khactl_hosts'][0]].khactl_cluster_name) }}"
       run_once: true
 
     # An inventory that was copied may have another cluster's addresses.
@@ -42,12 +45,24 @@
             name: khactl.cluster.khactl
             tasks_from: take_turn
 
+        # First, so that a repeated run still finds the cluster that they belong to.
+        - name: Clean the nodes
+          ansible.builtin.include_role:
+            name: khactl.cluster.khactl
+            tasks_from: node_clean
+          vars:
+            khactl_deleted_cluster: >-
+              {{ groups['khactl_hosts'] | intersect(ansible_play_hosts) | map('extract', hostvars, 'khactl_status') | selectattr('rc', 'equalto', 0)
+              | map(attribute='stdout') | map('from_json') | map(attribute='cluster_id', default='') | select | first | default('') }}
+          when: "'khactl_hosts' not in group_names"
+
         - name: Clean the host
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: clean
           vars:
             khactl_ends: true
+          when: "'khactl_hosts' in group_names"
       always:
         - name: Release the lock
           ansible.builtin.include_role:

@@ -114,3 +114,17 @@
       ansible.builtin.include_role:
         name: khactl.cluster.khactl
         tasks_from: end_turn
+
+# After the members, because a node agent may be older than they are, but not newer. No container restarts.
+- name: Upgrade the node agents
+  hosts: "{{ 'khactl_managed_nodes' if 'khactl_managed_nodes' in groups else '!all' }}"
+  gather_facts: false
+  become: true
+  serial: [1, 25%]
+  any_errors_fatal: true
+  environment: *environment
+  tasks:
+    - name: Upgrade the node agent
+      ansible.builtin.include_role:
+        name: khactl.cluster.khactl
+        tasks_from: node_upgrade

@@ -22,7 +22,7 @@ OTHER = "0" * 64
 
 def hosts(**changes):
     """Three hosts that have no bundle yet; `changes` are of the last one."""
-    made = [{"inventory_name": "cp%d" % at, "arch": "amd64", "manifest": ""} for at in (1, 2, 3)]
+    made = [{"inventory_name": "cp%d" % at, "arch": "amd64", "manifest": "", "nodes_manifest": ""} for at in (1, 2, 3)]
     made[-1].update(changes)
     return made
 
@@ -84,6 +84,19 @@ class Bundle(unittest.TestCase):
         self.only(self.judged(told, kubernetes="v1.21.0"), "khactl_kubernetes_version is v1.21.0")
         self.only(self.judged(told, kubernetes=""), "khactl_kubernetes_version is none")
         self.only(self.judged({}, digest="abc"), "not a SHA-256")
+
+    def test_each_variable_takes_its_own_kind_of_bundle(self):
+        control_plane = _bundle.bundle_facts(self.packed(("manifest.json", TEXT)))
+        nodes = _bundle.bundle_facts(self.packed(("manifest.json", TEXT.replace(b"3.4.13", b""))))
+
+        def for_nodes(told, digest="", **changes):
+            return _bundle.bundle_problems(hosts(**changes), told, "v1.21.0", digest, nodes=True)
+
+        self.assertEqual(for_nodes(nodes, manifest=OTHER), [])
+        self.only(self.judged(nodes), "khactl_bundle_source: it is a bundle for nodes")
+        self.only(for_nodes(control_plane), "khactl_nodes_bundle_source: it is a bundle for the control plane")
+        self.only(for_nodes(nodes, OTHER), "khactl_nodes_bundle_digest is")
+        self.only(for_nodes(nodes, nodes_manifest=OTHER), "set khactl_nodes_bundle to another")
 
     def test_a_host_that_it_does_not_fit_is_named(self):
         told = _bundle.bundle_facts(self.packed(("manifest.json", TEXT)))

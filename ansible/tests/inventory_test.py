@@ -71,6 +71,18 @@ class Inventory(unittest.TestCase):
     def test_someone_must_run_the_control_plane(self):
         self.only(judged(hosts(1, role="witness"))[0], "every host is a witness")
 
+    def test_contradictory_node_settings_are_refused(self):
+        groups = {"khactl_hosts": ["cp1"], "khactl_managed_nodes": ["n1"], "khactl_workers": ["w1"]}
+        nodes = {"bundle": "/nodes"}
+        problems = _inventory.node_problems
+        self.assertEqual(problems(groups, nodes, False), [])
+        self.assertEqual(problems({"khactl_hosts": ["cp1"]}, None, True), [])
+        self.assertEqual(problems(groups, {**nodes, "controlPlane": "none"}, True), [])
+        self.only(problems(groups, None, False), "set khactl_nodes_enabled")
+        self.only(problems(groups, nodes, True), "cannot both run a kubelet")
+        for name in ("cp1", "w1"):
+            self.only(problems({**groups, "khactl_managed_nodes": [name]}, nodes, False), "%s is in both" % name)
+
     def test_ten_hosts_are_too_many(self):
         self.assertIn("at most 9", judged(hosts(10))[0][0])
 

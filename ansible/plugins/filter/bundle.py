@@ -78,42 +78,38 @@ def bundle_facts(path):
     return words
 
 
-def _judge_source(told, kubernetes, digest, problems):
+def _source_problems(told, kubernetes, digest, variable, nodes):
     if told["problem"]:
-        problems.append("khactl_bundle_source: %s" % told["problem"])
-        return
-    if digest and told["digest"] != digest:
-        problems.append(
-            "khactl_bundle_source: its digest is %s, but khactl_bundle_digest is %s: it is a different or altered bundle"
-            % (told["digest"], digest)
-        )
-    if told["kubernetes"] != kubernetes:
-        problems.append(
-            "khactl_bundle_source: it contains Kubernetes %s, but khactl_kubernetes_version is %s"
-            % (told["kubernetes"], kubernetes or "none")
-        )
-
-
-def bundle_problems(hosts, told, kubernetes, digest):
-    """Problems as texts for people. `hosts`: inventory_name, arch and manifest, the digest of the bundle that is there already;
-    `told`: what bundle_facts says of the source, or nothing where there is none."""
+        return [told["problem"]]
+    if nodes == bool(told["etcd"]):
+        return ["it is a bundle for %s" % ("the control plane: use `khactl bundle create --nodes`" if nodes else "nodes")]
     problems = []
+    if digest and told["digest"] != digest:
+        problems.append("its digest is %s, but %s_digest is %s: it is a different or altered bundle" % (told["digest"], variable, digest))
+    # Kubelets may be older than the control plane; khactl checks the skew.
+    if not nodes and told["kubernetes"] != kubernetes:
+        problems.append("it contains Kubernetes %s, but khactl_kubernetes_version is %s" % (told["kubernetes"], kubernetes or "none"))
+    return problems
+
+
+def bundle_problems(hosts, told, kubernetes, digest, nodes=False):
+    """Problems as texts for people. `hosts`: inventory_name, arch, and in manifest and nodes_manifest the digests of the installed
+    bundles; `told`: what bundle_facts says of the source, or nothing where there is none."""
+    variable, manifest = ("khactl_nodes_bundle", "nodes_manifest") if nodes else ("khactl_bundle", "manifest")
     digest = str(digest).lower()
     if digest and not DIGEST.fullmatch(digest):
-        problems.append("khactl_bundle_digest: %r is not a SHA-256 digest of 64 hexadecimal digits: `khactl bundle create` prints it" % digest)
-        return problems
-    if told:
-        _judge_source(told, kubernetes, digest, problems)
-        if problems:
-            return problems
+        return ["%s_digest: %r is not a SHA-256 digest of 64 hexadecimal digits: `khactl bundle create` prints it" % (variable, digest)]
+    problems = _source_problems(told, kubernetes, digest, variable, nodes) if told else []
+    if problems:
+        return ["%s_source: %s" % (variable, problem) for problem in problems]
     wanted = digest or (told or {}).get("digest", "")
     for host in hosts:
         if told and host["arch"] != told["arch"]:
             problems.append("%s has the architecture %s, but the bundle is for %s" % (host["inventory_name"], host["arch"], told["arch"]))
-        if wanted and host["manifest"] and host["manifest"] != wanted:
+        if wanted and host[manifest] and host[manifest] != wanted:
             problems.append(
-                "%s already has a different bundle at that path (digest %s, expected %s): set khactl_bundle to another directory, "
-                "because components may be running from this one" % (host["inventory_name"], host["manifest"], wanted)
+                "%s already has a different bundle at that path (digest %s, expected %s): set %s to another directory, "
+                "because components may be running from this one" % (host["inventory_name"], host[manifest], wanted, variable)
             )
     return problems
 

@@ -131,9 +131,29 @@ def inventory_problems(hosts, vip_addresses, cluster, endpoint=""):
     return {"problems": problems, "warnings": warnings}
 
 
+def node_problems(groups, nodes, control_plane_nodes):
+    """Contradictions between the inventory's groups, `spec.nodes` (or None) and khactl_control_plane_nodes."""
+    managed = set(groups.get("khactl_managed_nodes", []))
+    problems = [
+        "%s is in both khactl_managed_nodes and %s: remove it from one" % (name, group)
+        for group in ("khactl_hosts", "khactl_workers")
+        for name in groups.get(group, [])
+        if name in managed
+    ]
+    if nodes is None:
+        if managed:
+            problems.append("the group khactl_managed_nodes needs spec.nodes: set khactl_nodes_enabled to true")
+    elif control_plane_nodes and nodes.get("controlPlane") != "none":
+        problems.append(
+            "kubeadm and khactl cannot both run a kubelet on the control-plane hosts: unset khactl_control_plane_nodes, "
+            "or set nodes.controlPlane to none in khactl_spec"
+        )
+    return problems
+
+
 class FilterModule:
     """The collection's filters."""
 
     def filters(self):
         """By name."""
-        return {"inventory_problems": inventory_problems}
+        return {"inventory_problems": inventory_problems, "node_problems": node_problems}

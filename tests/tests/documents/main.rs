@@ -15,7 +15,7 @@ use std::process::{Command, Stdio};
 use clap::error::ErrorKind;
 use clap::{Command as CommandLine, CommandFactory};
 use khactl::cli::Cli;
-use khactl_daemons::{khad, khavip};
+use khactl_daemons::{khad, khanode, khavip};
 use khactl_model::spec::ClusterSpec;
 
 #[test]
@@ -179,6 +179,7 @@ fn markdown_is_split_into_commands_and_links() {
     assert_eq!(links(&text.prose), ["a.md#b"]);
     let parses = |line: &str| parser_for(line).try_get_matches_from(words(line)).is_ok();
     assert!(parses("khavip gate check") && parses("khad reset --force"));
+    assert!(parses("khanode reset --force") && !parses("khanode nonsense"));
     assert!(!parses("khactl nonsense") && !parses("khad nonsense"));
 }
 
@@ -224,7 +225,7 @@ impl Markdown {
         }
     }
 
-    /// Returns the invocations of khactl, khad and khavip, without comments, pipes and redirections.
+    /// Returns the invocations of khactl and its daemons, without comments, pipes and redirections.
     fn command_lines(&self) -> Vec<String> {
         let shell_lines = self.shell_lines.join("\n").replace("\\\n", " ");
         let shell_lines = shell_lines.lines().map(|line| {
@@ -238,7 +239,8 @@ impl Markdown {
             .chain(shell_lines)
             .filter(|line| {
                 let binary = line.split(' ').next().unwrap_or_default();
-                line.len() > binary.len() && matches!(binary, "khactl" | "khad" | "khavip")
+                line.len() > binary.len()
+                    && matches!(binary, "khactl" | "khad" | "khanode" | "khavip")
             })
             .map(|line| {
                 let plain = line.split_whitespace();
@@ -263,6 +265,7 @@ fn is_bare_command_name(line: &str) -> bool {
 fn parser_for(line: &str) -> CommandLine {
     match line.split(' ').next() {
         Some("khad") => khad::Arguments::command(),
+        Some("khanode") => khanode::Arguments::command(),
         Some("khavip") => khavip::Arguments::command(),
         _ => Cli::command(),
     }

@@ -180,9 +180,10 @@ const RECIPIENT: &str = "age1gpvcd93nejcaet4a84s5s7w2smrpmg67qkngxjjhjya22zan0dj
 #[test]
 fn schema_defaults_match_the_parser() {
     let schema = json_schema();
-    // The add-ons' defaults apply only to sections that are present.
+    // These defaults apply only to sections that are present.
     let mut text = minimal_spec();
     text["spec"]["addons"] = json!({"coredns": {}, "kubeProxy": {}});
+    text["spec"]["nodes"] = json!({"bundle": "/nodes"});
     text["spec"]["backup"] =
         json!({"recipients": [RECIPIENT], "targets": {"local": {"directory": "/backups"}}});
     let spec = ClusterSpec::parse(&text.to_string()).expect("the smallest spec");

@@ -10,6 +10,12 @@ khactl_bundle_source: ""
 khactl_bundle_digest: ""
 khactl_bundle_mirror: ""
 khactl_bundle_proxy: ""
+khactl_nodes_enabled: false
+khactl_nodes_bundle: "{{ khactl_bundle | regex_replace('/+$', '') | dirname }}/nodes-{{ khactl_kubernetes_version }}"
+khactl_nodes_bundle_source: ""
+khactl_nodes_bundle_digest: ""
+khactl_nodes_bundle_args: []
+khactl_nodes_packages: [iptables, kmod, nftables]
 khactl_package: ""
 khactl_package_name: ""
 khactl_address: "{{ ansible_host | default(inventory_hostname) }}"

@@ -23,7 +23,7 @@ argument_specs:
       khactl_control_plane_nodes:
         type: bool
         default: false
-        description: Whether the control-plane hosts also become tainted nodes, so that the API servers reach Pods. Witnesses never do.
+        description: Whether the control-plane hosts also join with kubeadm, as tainted nodes, so that the API servers reach Pods. Witnesses never do.
       khactl_kubernetes_version:
         type: str
         default: ""
@@ -57,6 +57,35 @@ argument_specs:
         type: str
         default: ""
         description: The proxy for the downloads, such as http://proxy.example.org:3128.
+      khactl_nodes_enabled:
+        type: bool
+        default: false
+        description:
+          - Whether khactl runs the nodes. It adds CoreDNS, kube-proxy and spec.nodes, with schedulable control-plane hosts and the built-in
+            network. Override them in khactl_spec.
+      khactl_nodes_bundle:
+        type: str
+        description: The node bundle's directory on the control-plane hosts. Defaults to nodes-VERSION beside khactl_bundle.
+      khactl_nodes_bundle_source:
+        type: str
+        default: ""
+        description:
+          - The node bundle on the control node, either an archive from khactl bundle create --nodes or a directory. If empty, one host downloads a
+            missing bundle, using khactl_bundle_mirror and khactl_bundle_proxy.
+      khactl_nodes_bundle_digest:
+        type: str
+        default: ""
+        description: The node bundle's digest. Any other bundle is rejected.
+      khactl_nodes_bundle_args:
+        type: list
+        elements: str
+        default: []
+        description: Additional arguments of khactl bundle create --nodes for that download, such as the containerd version.
+      khactl_nodes_packages:
+        type: list
+        elements: str
+        default: [iptables, kmod, nftables]
+        description: The distribution's packages to install on a node that lacks iptables, modprobe or nft.
       khactl_package: &package
         type: str
         default: ""
@@ -127,6 +156,12 @@ argument_specs:
       khactl_package_name: *package_name
       khactl_timeout_seconds: *timeout_seconds
       khactl_turn_minutes: *turn_minutes
+  node:
+    short_description: Installs khactl on a node and joins it
+    options:
+      khactl_package: *package
+      khactl_package_name: *package_name
+      khactl_timeout_seconds: *timeout_seconds
   take_turn:
     short_description: Locks the hosts against concurrent runs
     options:

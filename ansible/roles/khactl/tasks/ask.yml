@@ -4,6 +4,7 @@
     cmd: "{{ lookup('ansible.builtin.file', role_path ~ '/files/look') }}"
   environment:
     manifest: "{{ khactl_bundle }}/manifest.json"
+    nodes_manifest: "{{ khactl_nodes_bundle }}/manifest.json"
     lines: "{{ khactl_agent_lines | join('\n') }}"
   register: khactl_looked
   changed_when: false

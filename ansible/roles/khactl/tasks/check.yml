@@ -31,6 +31,16 @@
     quiet: true
   run_once: true
 
+- name: Refuse contradictory node settings
+  ansible.builtin.assert:
+    that: khactl_wrong | length == 0
+    fail_msg: "{{ khactl_wrong }}"
+    quiet: true
+  vars:
+    khactl_wrong: "{{ groups | khactl.cluster.node_problems(khactl_spec_whole.spec.nodes | default(none), khactl_control_plane_nodes | bool) }}"
+  run_once: true
+  when: khactl_apply_config | bool or khactl_nodes_enabled | bool
+
 - name: Check the package to install
   ansible.builtin.include_tasks: version.yml
   when: khactl_package | length > 0
@@ -60,7 +70,8 @@
 
 - name: Validate the bundle
   ansible.builtin.set_fact:
-    khactl_bundle_wrong: "{{ khactl_bundles | khactl.cluster.bundle_problems(khactl_bundle_told, khactl_kubernetes_version, khactl_bundle_digest) }}"
+    khactl_bundle_wrong: "{{ khactl_bundles | khactl.cluster.bundle_problems(khactl_bundle_told, khactl_kubernetes_version, khactl_bundle_digest)
+      + khactl_bundles | khactl.cluster.bundle_problems(khactl_nodes_bundle_told, khactl_kubernetes_version, khactl_nodes_bundle_digest, nodes=true) }}"
   vars:
     khactl_bundles: "{{ ansible_play_hosts | map('extract', hostvars, 'khactl_has') | list }}"
   run_once: true

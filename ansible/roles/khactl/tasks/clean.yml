@@ -28,20 +28,6 @@
     state: started
   when: "'KHA0901' in khactl_status.stdout | default('')"
 
-# The bundle too, if it was: the files that its manifest names, and no others, since the folder may be somebody's. Folders that are
-# not empty stay.
-- name: Remove the copied files
-  ansible.builtin.shell:
-    cmd: |
-      set -eu
-      if bundle="$(readlink /opt/khactl/release/.bundle)" && [ -f "$bundle/manifest.json" ]; then
-        for file in "$bundle"/*; do
-          if grep -q "\"file\": *\"${file##*/}\"" "$bundle/manifest.json"; then rm -f "$file"; fi
-        done
-        rm -f "$bundle/manifest.json"
-        rmdir "$bundle" "$(dirname "$bundle")" 2>/dev/null || true
-      fi
-      rm -rf /opt/khactl/release
-      rmdir /opt/khactl 2>/dev/null || true
-    removes: /opt/khactl/release
+- name: Remove the package file and the bundles
+  ansible.builtin.import_tasks: remove_copies.yml
   when: khactl_status is reachable

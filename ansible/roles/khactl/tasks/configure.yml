@@ -15,7 +15,8 @@
 
 - name: Show why the spec cannot be compared
   ansible.builtin.assert:
-    that: khactl_difference.rc == 0
+    # Check mode has not installed a new node bundle (KHA4000).
+    that: khactl_difference.rc == 0 or ansible_check_mode and khactl_nodes_enabled | bool and 'KHA4000' in khactl_difference.stderr
     fail_msg: "{{ khactl_difference.stderr_lines }}"
     quiet: true
   when: khactl_difference is not skipped
@@ -26,4 +27,4 @@
   changed_when: true
   when:
     - khactl_difference is not skipped
-    - (khactl_difference.stdout | from_json).changes | length > 0
+    - khactl_difference.rc != 0 or (khactl_difference.stdout | from_json).changes | length > 0

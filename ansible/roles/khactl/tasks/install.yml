@@ -39,3 +39,9 @@
   when:
     - not khactl_has.enabled
     - khactl_has.runs or not ansible_check_mode
+
+- name: Prepare the node agent
+  ansible.builtin.include_tasks: node_agent.yml
+  when:
+    - khactl_spec_whole.spec.nodes is defined
+    - khactl_role != 'witness'

@@ -7,6 +7,12 @@
     fail_msg: "khactl is not installed on {{ inventory_hostname }}: set khactl_package to a release file on the control node, or set khactl_package_name"
     quiet: true
 
+- name: Refuse a node as a control-plane host
+  ansible.builtin.assert:
+    that: khactl_has.member | length > 0 or not khactl_has.node
+    fail_msg: "{{ inventory_hostname }} is a node: remove it from its cluster and run `khactl reset` on it before it becomes a control-plane host"
+    quiet: true
+
 - name: Refuse a host name that differs from the name in the cluster
   ansible.builtin.assert:
     that: khactl_name in ['', khactl_host_name]

@@ -97,7 +97,8 @@
     - name: Run its install script
       ansible.builtin.command:
         argv: [sh, -c, 'rm -f installed* && ./install.sh && touch "$0"', "{{ khactl_installed_mark }}"]
-        chdir: "/opt/khactl/release/{{ khactl_version_folder }}"
+        # Check mode has not unpacked it.
+        chdir: "/opt/khactl/release/{{ '' if ansible_check_mode else khactl_version_folder }}"
       register: khactl_tarball_installed
       changed_when: true
       when:

@@ -21,9 +21,11 @@
       {{ khactl_wanted.kubernetesVersion | default('no version') }} from {{ khactl_wanted.bundle | default('no bundle') }}. Only `khactl upgrade`
       changes them, when the upgrade is finalized. To match the cluster, update the inventory: set khactl_kubernetes_version to
       {{ khactl_active.kubernetesVersion }} and khactl_bundle to {{ khactl_active.bundle }}. If khactl_bundle_source, khactl_bundle_digest or
-      khactl_etcd_version is set, it must describe that bundle. Nothing was changed.
+      khactl_etcd_version is set, it must describe that bundle.{{ ' Set khactl_nodes_bundle to ' ~ khactl_active_nodes.bundle
+      ~ ', and update its source and digest.' if khactl_active_nodes else '' }} Nothing was changed.
     quiet: true
   vars:
     khactl_active: "{{ (khactl_active_spec.stdout | from_yaml).spec.controlPlane }}"
+    khactl_active_nodes: "{{ (khactl_active_spec.stdout | from_yaml).spec.nodes | default({}) }}"
     khactl_wanted: "{{ khactl_spec_whole.spec.controlPlane | default({}) }}"
   when: khactl_active_spec.rc | default(1) == 0

@@ -25,9 +25,18 @@ khactl_spec_managed:
     controlPlane:
       kubernetesVersion: "{{ khactl_kubernetes_version }}"
       bundle: "{{ khactl_bundle }}"
+# As `khactl init --nodes` writes it.
+khactl_spec_nodes:
+  spec:
+    addons: {coredns: {}, kubeProxy: {}}
+    nodes:
+      bundle: "{{ khactl_nodes_bundle }}"
+      controlPlane: schedulable
+      network: builtin
 khactl_spec_whole: >-
   {{ khactl_spec_base
   | combine(khactl_spec_managed if khactl_kubernetes_version | length > 0 else {}, recursive=true)
+  | combine(khactl_spec_nodes if khactl_nodes_enabled | bool else {}, recursive=true)
   | combine({'spec': {'security': khactl_security}} if khactl_security | length > 0 else {}, recursive=true)
   | combine({'spec': khactl_spec}, recursive=true) }}
 khactl_spec_text: "{{ khactl_spec_whole | to_nice_yaml(indent=2, sort_keys=false) }}"
@@ -47,15 +56,35 @@ khactl_cluster_hosts: >-
 khactl_bundle_told: "{{ (khactl_bundle_source | khactl.cluster.bundle_facts) if khactl_bundle_source | length > 0 else {} }}"
 # Whether a host that lacks the bundle gets it by this run.
 khactl_bundle_brought: "{{ khactl_kubernetes_version | length > 0 and (khactl_bundle_source | length > 0 or khactl_etcd_version | length > 0) }}"
-khactl_bundle_file: "/opt/khactl/release/{{ khactl_bundle | basename }}.tar.gz"
+khactl_nodes_bundle_told: >-
+  {{ (khactl_nodes_bundle_source | khactl.cluster.bundle_facts) if khactl_nodes_enabled | bool and khactl_nodes_bundle_source | length > 0 else {} }}
+# The input of install_bundle.yml. `link` records the bundle for a later reset.
+khactl_bundle_kinds:
+  control-plane:
+    wanted: "{{ khactl_bundle_brought }}"
+    path: "{{ khactl_bundle }}"
+    source: "{{ khactl_bundle_source }}"
+    is_directory: "{{ khactl_bundle_told.folder | default(false) }}"
+    digest: "{{ khactl_bundle_digest }}"
+    present: "{{ khactl_has.manifest | length > 0 }}"
+    link: .bundle
+    flags: [--etcd, "{{ khactl_etcd_version }}"]
+  nodes:
+    wanted: "{{ khactl_nodes_enabled | bool }}"
+    path: "{{ khactl_nodes_bundle }}"
+    source: "{{ khactl_nodes_bundle_source }}"
+    is_directory: "{{ khactl_nodes_bundle_told.folder | default(false) }}"
+    digest: "{{ khactl_nodes_bundle_digest }}"
+    present: "{{ khactl_has.nodes_manifest | length > 0 }}"
+    link: .bundle-nodes
+    flags: "{{ ['--nodes'] + khactl_nodes_bundle_args }}"
+khactl_bundle_file: "/opt/khactl/release/{{ khactl_one.path | basename }}.tar.gz"
 khactl_bundle_create:
   - khactl
   - bundle
   - create
   - --kubernetes
   - "{{ khactl_kubernetes_version }}"
-  - --etcd
-  - "{{ khactl_etcd_version }}"
   - --arch
   - "{{ khactl_has.arch }}"
   - --out
@@ -66,9 +95,12 @@ khactl_bundle_import:
   - import
   - "{{ khactl_bundle_file }}"
   - --store
-  - "{{ khactl_bundle | dirname }}"
+  - "{{ khactl_one.path | dirname }}"
   - --name
-  - "{{ khactl_bundle | basename }}"
+  - "{{ khactl_one.path | basename }}"
+# Whether the list that node_list.yml has read contains this host.
+khactl_is_listed: >-
+  {{ khactl_listed_nodes | selectattr('name', 'equalto', khactl_host_name) | selectattr('address', 'equalto', khactl_address) | list | length > 0 }}
 # Processors, as uname and as Debian calls them.
 khactl_arches:
   x86_64: amd64

@@ -1,11 +1,11 @@
-//! `khactl manual`: writes the man pages of all three binaries, for packaging.
+//! `khactl manual`: writes the man pages of all binaries, for packaging.
 
 use std::io;
 use std::path::Path;
 
 use clap::{Command, CommandFactory};
 use clap_mangen::Man;
-use khactl_daemons::{khad, khavip};
+use khactl_daemons::{khad, khanode, khavip};
 
 use crate::cli::Cli;
 use crate::failure::Failure;
@@ -17,10 +17,14 @@ pub(super) fn run(into: &Path) -> Result<(), Failure> {
     write(into).map_err(|error| Failure::unwritten(&error))
 }
 
-/// `khactl.1`, `khad.8`, `khavip.8`, and one page for each of their commands that is not hidden.
+/// `khactl.1`, `khad.8`, `khanode.8`, `khavip.8`, and one page for each of their commands that is not hidden.
 fn write(into: &Path) -> io::Result<()> {
     clap_mangen::generate_to(Cli::command(), into)?;
-    for daemon in [khad::Arguments::command(), khavip::Arguments::command()] {
+    for daemon in [
+        khad::Arguments::command(),
+        khanode::Arguments::command(),
+        khavip::Arguments::command(),
+    ] {
         let mut daemon = daemon.disable_help_subcommand(true);
         daemon.build();
         write_daemon(&daemon, into)?;
@@ -52,6 +56,8 @@ mod tests {
             "khactl-token-create.1",
             "khad.8",
             "khad-reset.8",
+            "khanode.8",
+            "khanode-reset.8",
             "khavip.8",
             "khavip-gate-remove.8",
         ] {

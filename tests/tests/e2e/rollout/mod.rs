@@ -2,6 +2,7 @@
 
 mod backup;
 mod inventories;
+mod managed_nodes;
 mod nodes;
 mod quick_start;
 mod recap;
@@ -434,7 +435,7 @@ fn a_purged_package_says_what_it_left(hosts: &Hosts) {
     let found = hosts
         .sh(
             "cp1",
-            "ls -d /usr/bin/khad /usr/lib/khactl /etc/khactl 2>/dev/null || true",
+            "ls -d /usr/bin/khad /usr/bin/khanode /etc/systemd/system/*/khanode.service /usr/lib/khactl /etc/khactl 2>/dev/null || true",
         )
         .ok();
     assert_eq!(found.trim(), "/etc/khactl", "{message}");

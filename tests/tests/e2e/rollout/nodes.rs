@@ -23,7 +23,7 @@ WantedBy=multi-user.target
 
 /// The kubelet needs a kernel log, and sysctl values that a container cannot set. Files stand in for both, as on lab nodes.
 /// With a symbolic link, the `ProtectKernelLogs` of khad.service would hide /dev/null.
-const KERNEL_STAND_INS: &str = r#"set -e
+pub(super) const KERNEL_STAND_INS: &str = r#"set -e
 cp -a /dev/null /dev/kmsg
 for pair in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
   kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
@@ -121,13 +121,18 @@ fn inventory(hosts: &Hosts) -> PathBuf {
         "khactl_node_ignore_preflight_errors": ["SystemVerification", "Swap"],
     });
     let file = hosts.inventory(&["cp1"], &vars);
+    add_group(&file, "khactl_workers", "w1");
+    file
+}
+
+/// Puts the second host into a group of an inventory, under this name, and gives it the control plane's variables.
+pub(super) fn add_group(file: &Path, group: &str, name: &str) {
     let mut inventory: Value =
-        serde_json::from_slice(&fs::read(&file).expect("the inventory")).expect("JSON");
+        serde_json::from_slice(&fs::read(file).expect("the inventory")).expect("JSON");
     inventory["all"] = json!({"vars": inventory["khactl_hosts"]["vars"].take()});
     inventory["khactl_hosts"]["vars"] = json!({});
-    inventory["khactl_workers"] = json!({"hosts": {"w1": {"ansible_host": "10.77.0.12"}}});
-    fs::write(&file, inventory.to_string()).expect("the inventory");
-    file
+    inventory[group] = json!({"hosts": {name: {"ansible_host": "10.77.0.12"}}});
+    fs::write(file, inventory.to_string()).expect("the inventory");
 }
 
 fn install_runtime(hosts: &Hosts, host: &str) {

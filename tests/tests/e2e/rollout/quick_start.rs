@@ -32,8 +32,10 @@ fn by_hand_it_works_word_for_word() {
         assert!(!block.hosts.is_empty(), "where is it typed? {block:?}");
         for host in &block.hosts {
             hosts.step(&format!("{host}: {}", block.script.replace('\n', "; ")));
+            // These containers cannot run a kubelet with the default configuration; see `managed_nodes`.
             let typed = block
                 .script
+                .replace(" --nodes", "")
                 .replace("TOKEN", join.rsplit(' ').next().unwrap_or_default());
             if typed.starts_with("khactl join ") {
                 assert_eq!(typed, join, "the page shows the line that was printed");

@@ -78,7 +78,16 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     }
     hosts.await_ready(HOST, 1);
 
+    hosts
+        .sh(
+            HOST,
+            "systemctl is-active khanode && systemctl is-enabled khanode",
+        )
+        .ok();
+
     run(&hosts, &next, "0.3.0", "--remove");
+    let node_agent = "pgrep -x khanode; find /etc/systemd/system -name khanode.service";
+    assert_eq!(hosts.sh(HOST, node_agent).ok(), "");
     hosts.step("it is removed");
     assert!(!hosts.sh(HOST, "pgrep -x khad").is_ok(), "khad runs on");
     assert_eq!(STAY.map(pid), stayed, "a component ended");

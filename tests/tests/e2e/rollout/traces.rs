@@ -7,12 +7,18 @@ use khactl_tests::{Hosts, SOON, until};
 /// The components, to `pgrep -x`: the kernel keeps 15 characters of a name.
 const COMPONENTS: &str = "etcd|kube-apiserver|kube-controller|kube-scheduler|khavip";
 /// Ignored paths: the installation files that Ansible copies, and files that other software changes constantly.
-const NOT_OURS: [&str; 9] = [
+const NOT_OURS: [&str; 14] = [
     // All but khactl's.
     "/var/log/[!k]*",
     "/opt/khactl/release",
     // They belong to the package, and an upgrade adds those of new commands.
     "/usr/share/man/man1/khactl-*",
+    // An upgrade also adds the node agent.
+    "/usr/bin/khanode",
+    "/usr/lib/systemd/system/khanode.service",
+    "/usr/share/man/man8/khanode*",
+    "/etc/systemd/system/multi-user.target.wants/khanode.service",
+    "/run/khactl/khanode.*",
     "/var/cache",
     "/var/lib/apt",
     "/var/lib/dpkg",
@@ -36,8 +42,7 @@ impl Traces {
              tc qdisc show dev eth0; nft list ruleset; \
              grep -H . /proc/sys/net/ipv4/conf/all/arp_ignore /proc/sys/net/ipv4/conf/eth0/arp_announce /proc/sys/net/ipv4/tcp_tw_reuse; \
              find /sys/fs/cgroup/khactl /sys/fs/cgroup/unified/khactl -mindepth 1 -type d 2>/dev/null; \
-             find /etc /opt /usr /var -xdev \\( {pruned} \\) -prune -o -printf '%y %p %m %u\\n'; \
-             find /run/khactl -printf '%y %p %m %u\\n' 2>/dev/null; true"
+             find /etc /opt /usr /var /run/khactl -xdev \\( {pruned} \\) -prune -o -printf '%y %p %m %u\\n' 2>/dev/null; true"
         );
         let own = format!("10.77.0.1{}/", host.trim_start_matches("cp"));
         let shown = hosts.sh(host, &script).ok().replace(&own, "own/");

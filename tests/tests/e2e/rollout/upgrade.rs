@@ -104,6 +104,14 @@ pub(crate) fn can_be_rolled_back(hosts: &Hosts, older: &Path, newer: &Path) {
         hosts.playbook("upgrade_agent", inventory, &alone).ok();
         let installed = format!("dpkg --status khactl | grep -x 'Version: {version}'");
         hosts.sh(LAST, &installed).ok();
+        for check in [
+            "pgrep -x khanode",
+            "test -L /etc/systemd/system/multi-user.target.wants/khanode.service",
+            "zcat /usr/share/man/man8/khanode.8.gz | grep -q '^.TH'",
+        ] {
+            let outcome = hosts.sh(LAST, check);
+            assert_eq!(outcome.is_ok(), inventory == newer, "{version}: {outcome}");
+        }
         hosts.await_ready("cp1", HOSTS.len());
     }
 }

@@ -1,0 +1,160 @@
+//! The package's units and the playbooks with nodes that khactl runs.
+//!
+//! These hosts are containers that cannot create Pods' cgroups, so the test stops at Ready Nodes; `e2e/nodes` runs Pods. Only their
+//! network sysctls are writable, and `systemctl reboot` restarts only the container.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use khactl_tests::{Hosts, LONG, Packages, Version, bundle_versions, node_binaries, until};
+use serde_json::{Value, json};
+
+use super::nodes::{KERNEL_STAND_INS, add_group};
+use super::recap::{changed_nothing, shows_a_token};
+
+const MEMBER: &str = "cp1";
+/// The host of the node n1.
+const NODE: &str = "cp2";
+const NESTED: &str = "[Service]
+Environment=KHACTL_NODE_NESTED=1
+ExecStartPre=/bin/sh -c 'mountpoint -q /proc/sys/kernel/panic || sh /root/stand-ins'
+";
+
+#[test]
+fn playbooks_and_units_run_nodes() {
+    let hosts = Hosts::up("e2emanaged", 2);
+    let inventory = inventory(&hosts);
+    for host in [MEMBER, NODE] {
+        nest(&hosts, host);
+    }
+
+    let printed = hosts.playbook("site", &inventory, &["-vvv"]).ok();
+    await_nodes(&hosts, &["cp1", "n1"]);
+    assert!(!shows_a_token(&printed));
+    assert!(!shows_a_token(
+        &hosts.sh(NODE, "journalctl --no-pager").ok()
+    ));
+    let again = hosts.playbook("site", &inventory, &[]).ok();
+    assert!(changed_nothing(&again), "{again}");
+    let checked = hosts.playbook("nodes", &inventory, &["--check"]).ok();
+    assert!(changed_nothing(&checked), "{checked}");
+
+    the_runtime_outlives_its_agent(&hosts, &inventory);
+    both_units_can_reboot_their_host(&hosts);
+
+    let leaving = ["-e", "khactl_leaving=n1"];
+    hosts.playbook("remove_node", &inventory, &leaving).ok();
+    await_nodes(&hosts, &["cp1"]);
+    assert_is_no_node(&hosts, NODE);
+    let again = hosts.playbook("remove_node", &inventory, &leaving).ok();
+    assert!(changed_nothing(&again), "{again}");
+    hosts.playbook("nodes", &inventory, &["--limit", "n1"]).ok();
+    await_nodes(&hosts, &["cp1", "n1"]);
+
+    let really = ["-e", "khactl_really=rollout"];
+    hosts.playbook("reset", &inventory, &really).ok();
+    for host in [MEMBER, NODE] {
+        assert_is_no_node(&hosts, host);
+    }
+}
+
+fn the_runtime_outlives_its_agent(hosts: &Hosts, inventory: &Path) {
+    let runtime = || ["containerd", "kubelet"].map(|binary| hosts.pid(NODE, binary));
+    let before = runtime();
+    let namespace = |pid: &str| hosts.sh(NODE, &format!("readlink /proc/{pid}/ns/mnt")).ok();
+    for pid in &before {
+        assert_eq!(namespace(pid), namespace("1"), "the unit has a sandbox");
+    }
+    for script in [
+        "systemctl restart khanode",
+        "dpkg --install /opt/khactl/release/*.deb",
+    ] {
+        let agent = hosts.pid(NODE, "khanode");
+        hosts.sh(NODE, script).ok();
+        assert_ne!(hosts.pid(NODE, "khanode"), agent, "{script}");
+    }
+    let message = hosts.sh(NODE, "dpkg --remove khactl 2>&1").ok();
+    assert!(message.contains("remains a node"), "{message}");
+    assert!(!hosts.sh(NODE, "pgrep -x khanode").is_ok());
+    hosts
+        .playbook("upgrade_agent", inventory, &["--limit", "n1"])
+        .ok();
+    hosts.sh(NODE, "systemctl is-active khanode").ok();
+    await_nodes(hosts, &["cp1", "n1"]);
+    assert_eq!(runtime(), before, "the runtime was restarted");
+}
+
+fn both_units_can_reboot_their_host(hosts: &Hosts) {
+    for (host, arguments) in [(NODE, "n1"), (MEMBER, "cp1 --accept-interruption")] {
+        hosts.sh(host, "touch /run/khactl-test-boot").ok();
+        let outcome = hosts.sh(MEMBER, &format!("khactl reboot {arguments}"));
+        // The member's reboot ends the command's own session.
+        assert!(host == MEMBER || outcome.is_ok(), "{outcome}");
+        until(
+            &format!("{host} has rebooted after {outcome}"),
+            LONG,
+            || {
+                let rebooted = hosts.sh(host, "test ! -e /run/khactl-test-boot");
+                rebooted.is_ok().then_some(())
+            },
+        );
+        await_nodes(hosts, &["cp1", "n1"]);
+    }
+}
+
+/// Waits until the cluster has exactly these nodes, all ready and uncordoned.
+#[track_caller]
+fn await_nodes(hosts: &Hosts, names: &[&str]) {
+    until(&format!("the nodes are {names:?}, and ready"), LONG, || {
+        let listed = hosts.sh(MEMBER, "khactl -o json node list");
+        let listed: Value = serde_json::from_str(&listed.stdout).ok()?;
+        let nodes = listed["nodes"].as_array()?;
+        let ready = nodes.iter().all(|node| {
+            names.iter().any(|name| node["name"] == *name)
+                && node["state"] == "ready"
+                && node["unschedulable"].as_bool() == Some(false)
+        });
+        (ready && nodes.len() == names.len()).then_some(())
+    });
+}
+
+#[track_caller]
+fn assert_is_no_node(hosts: &Hosts, host: &str) {
+    let left = "pgrep -x -l 'kubelet|containerd'; ip -o link | grep kha-; nft list tables | grep khactl-pods; \
+        find /etc/khactl/node /var/lib/khactl-node/pki /var/lib/khactl-node/bundles /var/lib/kubelet /opt/khactl/release \
+        -type f 2>/dev/null; true";
+    assert_eq!(hosts.sh(host, left).ok(), "", "left on {host}");
+}
+
+/// Must precede the installation, which starts khanode.
+fn nest(hosts: &Hosts, host: &str) {
+    hosts
+        .sh(host, "mkdir /etc/systemd/system/khanode.service.d")
+        .ok();
+    let file = hosts.scratch().join("nested");
+    for (text, path) in [
+        (KERNEL_STAND_INS, "/root/stand-ins"),
+        (NESTED, "/etc/systemd/system/khanode.service.d/nested.conf"),
+    ] {
+        fs::write(&file, text).expect("a file");
+        hosts.bring(host, &file, path);
+    }
+}
+
+fn inventory(hosts: &Hosts) -> PathBuf {
+    let bundle = node_binaries().join(format!("nodes-{}", bundle_versions().0));
+    let vars = json!({
+        "khactl_package": Packages::build(hosts.scratch(), Version::Current).deb,
+        "khactl_nodes_enabled": true,
+        "khactl_nodes_bundle_source": bundle,
+        "khactl_nodes_packages": [],
+        "khactl_spec": {"addons": {
+            "coredns": {"enabled": false},
+            "kubeProxy": {"enabled": false},
+            "kubelet": {"config": {"cgroupsPerQOS": false, "enforceNodeAllocatable": ["none"]}},
+        }},
+    });
+    let file = hosts.inventory(&[MEMBER], &vars);
+    add_group(&file, "khactl_managed_nodes", "n1");
+    file
+}
