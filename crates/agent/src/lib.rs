@@ -22,6 +22,8 @@ mod pki;
 mod status;
 mod vip;
 
+mod nodes;
+
 mod state;
 
 mod config;

@@ -4,6 +4,7 @@
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod configure;
+pub(crate) mod drain;
 mod follow;
 mod import;
 pub(crate) mod init;
@@ -12,6 +13,7 @@ pub(crate) mod leave;
 pub(crate) mod maintenance;
 pub(crate) mod manifests;
 mod progress;
+pub(crate) mod reboot;
 pub(crate) mod recover;
 pub(crate) mod remove;
 mod rerun;

@@ -8,6 +8,7 @@ mod etcd_peers;
 pub(crate) mod executor;
 pub(crate) mod host_loop;
 pub(crate) mod leader_loop;
+pub(crate) mod nodes;
 pub(crate) mod observe;
 pub(crate) mod own_files;
 pub(crate) mod own_steps;

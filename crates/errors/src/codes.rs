@@ -18,6 +18,12 @@ mod changes;
 mod client;
 mod maintenance;
 mod membership;
+mod node_agent;
+mod node_bundle;
+mod node_network;
+mod node_operations;
+mod node_service;
+mod node_status;
 mod preflight;
 mod spec;
 mod status;
@@ -27,6 +33,12 @@ pub use changes::*;
 pub use client::*;
 pub use maintenance::*;
 pub use membership::*;
+pub use node_agent::*;
+pub use node_bundle::*;
+pub use node_network::*;
+pub use node_operations::*;
+pub use node_service::*;
+pub use node_status::*;
 pub use preflight::*;
 pub use spec::*;
 pub use status::*;
@@ -59,6 +71,12 @@ pub fn sections() -> impl Iterator<Item = &'static Section> {
         maintenance::SECTIONS,
         agent::SECTIONS,
         status::SECTIONS,
+        node_status::SECTIONS,
+        node_service::SECTIONS,
+        node_operations::SECTIONS,
+        node_network::SECTIONS,
+        node_bundle::SECTIONS,
+        node_agent::SECTIONS,
     ]
     .into_iter()
     .flatten()

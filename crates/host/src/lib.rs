@@ -19,6 +19,7 @@ pub mod preflight;
 pub mod probe;
 pub mod process;
 mod procfs;
+pub mod reboot;
 pub mod tcp_timeouts;
 pub mod tls;
 pub mod users;

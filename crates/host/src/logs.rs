@@ -78,6 +78,11 @@ fn rotate_now(dir: &Path, limit: u64) -> Result<Vec<PathBuf>, HostError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(rotated),
         Err(error) => return Err(HostError::read(dir)(error)),
     };
+    // khad and khanode rotate the same directory.
+    let lock = File::open(dir).map_err(HostError::read(dir))?;
+    if matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+        return Ok(rotated);
+    }
     for entry in entries.flatten() {
         let log = entry.path();
         let large = entry

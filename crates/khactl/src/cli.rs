@@ -10,6 +10,8 @@ mod maintenance;
 mod manifests;
 mod monitoring;
 mod new_spec;
+mod node_list;
+mod reboot;
 mod token;
 mod upgrade;
 
@@ -38,6 +40,8 @@ pub use maintenance::{DefragArgs, EtcdCommand, RepairArgs};
 pub use manifests::{ManifestsCommand, ManifestsInput, ManifestsOptions};
 pub use monitoring::{DashboardArgs, EventsArgs, SupportBundleArgs, UserCommand};
 pub use new_spec::{ConfigInitArgs, DEFAULT_ETCD, DEFAULT_KUBERNETES, NewSpecArgs, Vip};
+pub use node_list::NodeCommand;
+pub use reboot::{MaintenanceArgs, MaintenanceCommand, RebootArgs};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 pub use upgrade::{UpgradeArgs, UpgradeCommand, UpgradeTarget};
 
@@ -126,6 +130,11 @@ pub enum Command {
     Reset(ResetArgs),
     /// Restart a component, one host at a time; rerun to follow a restart in progress
     Restart(RestartArgs),
+    /// Drain and reboot members and nodes in turn, without endangering a quorum
+    Reboot(RebootArgs),
+    /// Take a host out of service for planned work, or return it
+    #[command(subcommand)]
+    Maintenance(MaintenanceCommand),
     /// Rebuild a host's damaged Raft store or etcd member from the other hosts
     Repair(RepairArgs),
     /// Inspect and maintain etcd
@@ -145,6 +154,9 @@ pub enum Command {
     Manifests(ManifestsCommand),
     /// Show the cluster's status, its problems and how to fix them
     Status(StatusArgs),
+    /// Show the nodes that khactl runs
+    #[command(subcommand)]
+    Node(NodeCommand),
     /// Move the VIP or show the load balancer's backends
     #[command(subcommand)]
     Vip(VipCommand),

@@ -13,11 +13,13 @@ use hyper_util::rt::TokioIo;
 use khactl_errors::{chain, codes};
 use khactl_proto::v1::admin_client::AdminClient;
 use khactl_proto::v1::backups_client::BackupsClient;
+use khactl_proto::v1::hosts_client::HostsClient;
 use khactl_proto::v1::keys_client::KeysClient;
 use khactl_proto::v1::maintenance_client::MaintenanceClient;
 use khactl_proto::v1::manifest_sets_client::ManifestSetsClient;
 use khactl_proto::v1::monitoring_client::MonitoringClient;
 use khactl_proto::v1::node_agent_client::NodeAgentClient;
+use khactl_proto::v1::nodes_client::NodesClient;
 use khactl_proto::v1::upgrades_client::UpgradesClient;
 use khactl_proto::v1::users_client::UsersClient;
 use rustls::ClientConfig;
@@ -115,6 +117,10 @@ impl Agent {
         Ok(UpgradesClient::new(self.channel().await?))
     }
 
+    pub(crate) async fn hosts(&self) -> Result<HostsClient<Channel>, Failure> {
+        Ok(HostsClient::new(self.channel().await?))
+    }
+
     pub(crate) async fn keys(&self) -> Result<KeysClient<Channel>, Failure> {
         Ok(KeysClient::new(self.channel().await?))
     }
@@ -139,6 +145,10 @@ impl Agent {
             failure
         })?;
         Ok((khanode, NodeAgentClient::new(channel)))
+    }
+
+    pub(crate) async fn node_list(&self) -> Result<NodesClient<Channel>, Failure> {
+        Ok(NodesClient::new(self.channel().await?).max_decoding_message_size(ANSWER_BYTES_MAX))
     }
 
     pub(crate) async fn users(&self) -> Result<UsersClient<Channel>, Failure> {

@@ -8,8 +8,10 @@
 
 mod api;
 pub mod builtin;
+pub mod drain;
 pub mod endpoints;
 pub mod health;
+pub mod managed_node;
 pub mod manifest;
 pub mod node;
 pub mod reconcile;

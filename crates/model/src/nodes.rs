@@ -8,6 +8,7 @@ pub use facts::{NODE_SILENT_MS, NodeFacts, NodeObject};
 pub use status::{NodeStatus, NodesSummary};
 pub use sync::{
     Desired, NetworkConfig, NodeConfig, NodeReport, Peer, SYNC_HOLD_MS, Trust, overlay_address,
+    overlay_range,
 };
 
 /// The UDP port of the built-in network.

@@ -15,6 +15,7 @@ mod host;
 mod leader;
 pub mod maintenance;
 pub mod monitoring;
+pub mod nodes;
 pub mod operation;
 pub mod preflight;
 pub mod redact;

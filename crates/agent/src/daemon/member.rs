@@ -8,10 +8,12 @@ use khactl_proto::v1::backup_copies_server::BackupCopiesServer;
 use khactl_proto::v1::backups_server::BackupsServer;
 use khactl_proto::v1::bundle_server::BundleServer;
 use khactl_proto::v1::enrol_server::EnrolServer;
+use khactl_proto::v1::hosts_server::HostsServer;
 use khactl_proto::v1::keys_server::KeysServer;
 use khactl_proto::v1::maintenance_server::MaintenanceServer;
 use khactl_proto::v1::manifest_sets_server::ManifestSetsServer;
 use khactl_proto::v1::monitoring_server::MonitoringServer;
+use khactl_proto::v1::nodes_server::NodesServer;
 use khactl_proto::v1::peer_server::PeerServer;
 use khactl_proto::v1::upgrades_server::UpgradesServer;
 use khactl_proto::v1::users_server::UsersServer;
@@ -39,7 +41,8 @@ use crate::service::access::Guarded;
 use crate::service::admin::AdminService;
 use crate::service::backup_copies::BackupCopiesService;
 use crate::service::bundle::BundleService;
-use crate::service::enrol::EnrolService;
+use crate::service::enrol::{EnrolService, refuse_nodes};
+use crate::service::node_service;
 use crate::service::peer::PeerService;
 use crate::service::{alerts, metrics};
 use crate::state::addresses::Announced;
@@ -114,8 +117,10 @@ fn user_routes(agent: &Arc<Agent>) -> Routes {
         .add_service(guarded(agent, BackupsServer::new))
         .add_service(guarded(agent, MaintenanceServer::new))
         .add_service(guarded(agent, UpgradesServer::new))
+        .add_service(guarded(agent, HostsServer::new))
         .add_service(guarded(agent, KeysServer::new))
         .add_service(guarded(agent, MonitoringServer::new))
+        .add_service(guarded(agent, NodesServer::new))
         .add_service(guarded(agent, UsersServer::new))
 }
 
@@ -344,6 +349,7 @@ fn start_loops(agent: &Arc<Agent>, member: &Arc<Member>, live: Arc<LiveCertifica
     own_files::spawn(agent, member);
     own_steps::spawn(agent, member);
     placement_loop::spawn(agent, &member.cluster);
+    crate::operation::reboot::spawn(agent, member);
     endpoints::spawn(agent, member);
     clients::spawn(agent, &member.cluster);
     workloads::spawn(agent, member);
@@ -370,7 +376,7 @@ fn serve_agents(agent: &Arc<Agent>, member: &Arc<Member>, listener: TlsListener)
         require_member(&cluster, &request)?;
         Ok(request)
     };
-    // Interceptors authenticate before a message is read. A client without a certificate can only call `Enrol`, with small messages.
+    // Interceptors authenticate before a message is read. A client without a certificate can only enrol or renew, with small messages.
     let routes = user_routes(agent)
         .add_service(InterceptedService::new(
             member.cluster.raft.service(),
@@ -388,10 +394,12 @@ fn serve_agents(agent: &Arc<Agent>, member: &Arc<Member>, listener: TlsListener)
             BundleServer::new(BundleService::new(Arc::clone(&member.cluster))),
             for_hosts,
         ))
-        .add_service(
+        .add_service(InterceptedService::new(
             EnrolServer::new(EnrolService::new(Arc::clone(member)))
                 .max_decoding_message_size(ENROL_BYTES_MAX),
-        );
+            refuse_nodes,
+        ))
+        .add_service(node_service::start(agent, member, listener.certificate()));
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve agents", async move {
         if let Err(error) = listener.serve(routes, stopping).await {

@@ -93,6 +93,7 @@ pub(crate) async fn run(
         spec_files::refuse_faults(CONTEXT, &agent.config, None, &spec)?;
         spec_files::refuse_overrides(CONTEXT, &agent.config, None, &spec)?;
         check_host(agent, &spec, &request.file, CONTEXT).await?;
+        crate::bundle::nodes::check_spec(&spec).await?;
         if import.is_none() {
             argument_files::check_first_host(CONTEXT, &agent.config, &spec).await?;
         }

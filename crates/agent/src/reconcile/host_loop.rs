@@ -242,8 +242,14 @@ impl HostLoop {
         report.advisories = khactl_plan::maintenance::backup::host_advisories(&host.name, &facts);
         report.advisories.extend(self.member.backup.advisories());
         report
+            .advisories
+            .extend(self.member.views.node_bundle_advisory.borrow().clone());
+        report
             .problems
             .extend(self.member.workloads.host_problems.borrow().clone());
+        report
+            .problems
+            .extend(self.member.workloads.node_agent_problems.borrow().clone());
         let kept = khactl_raft::kept_store(&self.agent.config.data("raft"));
         report
             .advisories

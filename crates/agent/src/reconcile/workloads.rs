@@ -2,6 +2,7 @@
 
 pub(crate) mod builtin;
 mod checks;
+pub(crate) mod drains;
 mod sets;
 
 use std::sync::Arc;
@@ -48,6 +49,7 @@ async fn follow_leadership(member: &Member) {
         tokio::select! {
             () = deposed => {}
             () = sets::run(member) => {}
+            () = drains::run(member) => {}
             () = builtin::run(member) => {}
             () = checks::approve_certificates(member) => {}
             () = checks::survey(member) => {}

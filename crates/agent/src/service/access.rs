@@ -31,7 +31,7 @@ pub(super) enum Level {
 /// and aborting or resuming an operation, which may be an upgrade.
 fn required(call: &str) -> Option<Level> {
     Some(match call {
-        "Admin/Status" | "Admin/Backends" | "Admin/ReadJournal" | "Backups/List"
+        "Nodes/List" | "Admin/Status" | "Admin/Backends" | "Admin/ReadJournal" | "Backups/List"
         | "Monitoring/Events" => Level::Role(Reader),
         "Admin/Logs"
         | "Admin/Restart"
@@ -41,6 +41,8 @@ fn required(call: &str) -> Option<Level> {
         | "Admin/RevokeToken"
         | "Backups/Create"
         | "Backups/Drill"
+        | "Hosts/Reboot"
+        | "Hosts/SetMaintenance"
         | "Keys/Encryption"
         | "Keys/Renew"
         | "Maintenance/Repair"

@@ -102,7 +102,12 @@ impl AdminService {
                 &cluster_status::of_damaged(&self.agent, &damage).await,
             );
         }
-        let member = self.member("show the status")?;
+        let member = match self.member("show the status") {
+            Ok(member) => member,
+            Err(error) => {
+                return Err(crate::status::nodes::explain(&self.agent.config, error).await);
+            }
+        };
         let json = cluster_status::json_of_cluster(&member).await?;
         Ok(super::write_check::complete(&member, json).await)
     }

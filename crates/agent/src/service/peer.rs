@@ -181,6 +181,34 @@ impl Peer for PeerService {
         Ok(Response::new(v1::BeginRestartResponse { operation }))
     }
 
+    async fn begin_reboot(
+        &self,
+        request: Request<v1::BeginRebootRequest>,
+    ) -> Result<Response<v1::RebootOperation>, Status> {
+        let caller = self.caller(&request)?;
+        let request = request.into_inner();
+        let actor = actor_of(&caller, request.actor);
+        let operation = crate::operation::reboot::begin(
+            &self.member,
+            &actor,
+            &caller,
+            &request.reboot.unwrap_or_default(),
+        )
+        .await?;
+        Ok(Response::new(v1::RebootOperation { operation }))
+    }
+
+    async fn confirm_reboot(
+        &self,
+        request: Request<v1::ConfirmRebootRequest>,
+    ) -> Result<Response<v1::RebootOperation>, Status> {
+        let caller = self.caller(&request)?;
+        let operation =
+            crate::operation::reboot::confirm(&self.member, &caller, &request.get_ref().boot_id)
+                .await?;
+        Ok(Response::new(v1::RebootOperation { operation }))
+    }
+
     async fn begin_maintenance(
         &self,
         request: Request<v1::BeginMaintenanceRequest>,

@@ -24,6 +24,8 @@ pub struct Views {
     pub silent_hosts: watch::Sender<BTreeSet<u64>>,
     /// Why the bundle that the spec names is not on this host yet; none while it is there.
     pub bundle_problem: watch::Sender<Option<Problem>>,
+    /// Why this host cannot serve a node bundle.
+    pub node_bundle_advisory: watch::Sender<Option<Problem>>,
     /// The directory of the bundle of the upgrade in progress, once this host has verified it.
     pub next_bundle: watch::Sender<String>,
     /// The progress of the leader's rotation task; empty if there is none.

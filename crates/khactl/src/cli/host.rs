@@ -18,6 +18,9 @@ pub struct PreflightArgs {
     /// Check for a join: do not require files that the members provide
     #[arg(long)]
     pub join: bool,
+    /// Check this host as a node, not as a control-plane host
+    #[arg(long, conflicts_with_all = ["file", "peers"])]
+    pub node: bool,
     /// A host that must be reachable from this one; may be repeated
     #[arg(long = "peer", value_name = "ADDRESS")]
     pub peers: Vec<IpAddr>,
@@ -32,7 +35,7 @@ pub struct InitArgs {
         short,
         long,
         value_name = "FILE",
-        conflicts_with_all = ["vip", "name", "kubernetes", "etcd", "bundle", "store", "from"]
+        conflicts_with_all = ["vip", "name", "kubernetes", "etcd", "bundle", "store", "from", "nodes", "node_bundle"]
     )]
     pub file: Option<PathBuf>,
     /// Use the recommended spec with this VIP, and download the binaries; once per IP family

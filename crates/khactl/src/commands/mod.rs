@@ -24,8 +24,10 @@ mod manifests;
 mod manual;
 mod new_file;
 mod new_spec;
+mod node_list;
 mod operation;
 mod preflight;
+mod reboot;
 mod recover;
 mod remove;
 mod reset;
@@ -67,6 +69,8 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Recover(args) => block_on(recover::run(&agent()?, args, output)),
         Command::Reset(args) => block_on(reset::run(&agent()?, args, output)),
         Command::Restart(args) => block_on(restart::run(&agent()?, args, output)),
+        Command::Reboot(args) => block_on(reboot::run(&agent()?, args, output)),
+        Command::Maintenance(command) => block_on(reboot::maintenance(&agent()?, command, output)),
         Command::Repair(args) => block_on(maintenance::repair(&agent()?, args, output)),
         Command::Etcd(command) => block_on(maintenance::etcd(&agent()?, command, output)),
         Command::Backup(command) => block_on(backup::run(&agent()?, command, output)),
@@ -74,6 +78,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Token(command) => block_on(token::run(&agent()?, command, output)),
         Command::Manifests(command) => block_on(manifests::run(&agent()?, command, output)),
         Command::Status(args) => block_on(status::run(&agent()?, args, output)),
+        Command::Node(crate::cli::NodeCommand::List) => block_on(node_list::run(&agent()?, output)),
         Command::Vip(command) => block_on(transfer::vip(&agent()?, command, output)),
         Command::Leader(command) => block_on(transfer::leader(&agent()?, command, output)),
         Command::Config(command) => block_on(config::run(&agent()?, command, output)),

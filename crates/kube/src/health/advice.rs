@@ -11,11 +11,8 @@ use crate::{Api, ApiError};
 
 /// Whether the API servers call a Service's Pods directly instead of its cluster IP.
 pub fn routes_to_endpoints(spec: &ClusterSpec) -> bool {
-    let flag = spec
-        .control_plane
-        .api_server
-        .extra_args
-        .get("enable-aggregator-routing");
+    let arguments = spec.api_server_args();
+    let flag = arguments.get(ClusterSpec::AGGREGATOR_ROUTING);
     flag.is_some_and(|value| matches!(value.as_str(), "1" | "t" | "T" | "true" | "True" | "TRUE"))
 }
 

@@ -115,6 +115,12 @@ pub fn overlay_address(host_id: u64, pod_cidr: AddressPrefix) -> AddressPrefix {
     single.expect("the prefix fits the family")
 }
 
+/// The range of every [`overlay_address`] in the IP family of `pod_cidr`.
+pub fn overlay_range(pod_cidr: AddressPrefix) -> AddressPrefix {
+    let first = overlay_address(0, pod_cidr);
+    AddressPrefix::new(first.address(), first.prefix() - 12).expect("the prefix fits the family")
+}
+
 /// What a node says of itself. It has no counter or current time, so it stays equal while nothing changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -102,6 +102,15 @@ impl ValidSpec {
         self
     }
 
+    /// The same with the node bundle of an upgrade, if that has one.
+    #[must_use]
+    pub fn with_upgraded_nodes(mut self, bundle: Option<&str>) -> Self {
+        if let Some((nodes, bundle)) = self.spec.nodes.as_mut().zip(bundle) {
+            bundle.clone_into(&mut nodes.bundle);
+        }
+        self
+    }
+
     /// The same with other hardening.
     #[must_use]
     pub fn with_security(mut self, security: super::SecuritySpec) -> Self {

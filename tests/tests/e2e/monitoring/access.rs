@@ -19,7 +19,8 @@ use tower::ServiceExt;
 
 use super::await_events;
 
-const READER: &str = "Admin/Status Admin/Backends Admin/ReadJournal Backups/List Monitoring/Events";
+const READER: &str =
+    "Admin/Status Admin/Backends Admin/ReadJournal Backups/List Monitoring/Events Nodes/List";
 const OPERATOR: &str = "Admin/Logs Admin/Restart Admin/TransferVip Admin/TransferLeader Admin/ListTokens Admin/RevokeToken Backups/Create \
     Backups/Drill Keys/Encryption Keys/Renew Maintenance/Repair Maintenance/Defragment Maintenance/Disarm Monitoring/SupportFiles";
 const ROOT: &str = "Admin/Init Admin/Join Admin/Leave Admin/Recover Admin/Reset Admin/EndComponents Backups/Restore \
@@ -38,7 +39,7 @@ const FOR_USERS: [&str; 8] = [
 const ELSEWHERE: [&str; 3] = ["Enrol", "Vip", "VipClients"];
 
 /// Without a name, the caller has no certificate.
-fn tls(directory: &Path, name: &str) -> ClientConfig {
+pub(crate) fn tls(directory: &Path, name: &str) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_file(directory.join("khactl-ca.pem")).unwrap())
@@ -59,7 +60,7 @@ fn tls(directory: &Path, name: &str) -> ClientConfig {
 }
 
 /// The message cannot be decoded, so a call that is admitted fails with `Internal` and executes nothing.
-async fn call_each(config: ClientConfig, calls: &[String]) -> Vec<Code> {
+pub(crate) async fn call_each(config: ClientConfig, calls: &[String]) -> Vec<Code> {
     let connector = TlsConnector::from(Arc::new(config));
     let connect = tower::service_fn(move |_| {
         let connector = connector.clone();
@@ -90,14 +91,14 @@ async fn call_each(config: ClientConfig, calls: &[String]) -> Vec<Code> {
     codes
 }
 
-fn calls() -> Vec<String> {
+pub(crate) fn calls(except: &[&str]) -> Vec<String> {
     let mut calls = Vec::new();
     for file in fs::read_dir(repository().join("proto/khactl/v1")).unwrap() {
         let (text, mut service) = (fs::read_to_string(file.unwrap().path()).unwrap(), "");
         for line in text.lines() {
             match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
                 ["service", name, ..] => service = name,
-                ["rpc", name, ..] if !ELSEWHERE.contains(&service) => {
+                ["rpc", name, ..] if !except.contains(&service) => {
                     calls.push(format!("{service}/{name}"));
                 }
                 _ => {}
@@ -160,7 +161,7 @@ pub(crate) fn check(cluster: &Cluster) {
     // The name is in use again, with another key.
     add("revoked", "admin");
 
-    let calls = calls();
+    let calls = calls(&ELSEWHERE);
     assert!(calls.len() > 70, "{calls:?}");
     for (name, allowed) in [
         ("", 0),

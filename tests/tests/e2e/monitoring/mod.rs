@@ -1,7 +1,7 @@
 //! Monitoring and remote access on one cluster, through the loss of the VIP's holder and then of the quorum. The loss also shows
 //! what happens to open connections and to the `kubernetes` Service.
 
-mod access;
+pub(crate) mod access;
 mod dashboard;
 mod endpoints;
 mod prometheus;

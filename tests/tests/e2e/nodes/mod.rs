@@ -3,6 +3,7 @@
 mod access;
 mod joining;
 mod lifecycle;
+mod monitoring;
 mod network;
 mod operations;
 
@@ -24,6 +25,7 @@ fn bare_hosts_become_nodes_and_run_pods() {
     network::deploy(&cluster);
     access::assert_confined(&cluster, "n1");
     joining::labels_and_taints_are_set(&cluster);
+    monitoring::nodes_show_everywhere(&cluster);
     network::carries_traffic(&cluster);
     network::a_killed_agent_restarts_no_container(&cluster);
     operations::a_node_reboots_if_required(&cluster);

@@ -34,13 +34,13 @@ fn publish(member: &Member, key: &'static str, problems: Option<Vec<Problem>>) {
     }
 }
 
-/// Active once the first worker token has been created. Until then khactl leaves certificate requests alone.
+/// Active once there is a node, or a worker token has been created. Until then khactl leaves certificate requests alone.
 pub(super) async fn approve_certificates(member: &Member) {
     let (mut approver, mut current) = (Approver::default(), CurrentSpec::default());
     loop {
         time::pause(APPROVE_INTERVAL).await;
         let state = member.cluster.state();
-        if !state.manifests.sets.contains_key(KUBEADM) {
+        if !state.manifests.sets.contains_key(KUBEADM) && state.nodes.records.is_empty() {
             publish(member, "serving", Some(Vec::new()));
             continue;
         }
@@ -78,6 +78,11 @@ pub(super) async fn survey(member: &Member) {
         let Some(spec) = current.of(&state) else {
             continue;
         };
+        if let Ok(advisories) = health::ignored_policies(&api, &spec).await {
+            member.workloads.leader.send_modify(|view| {
+                view.advisories.insert("policies", advisories);
+            });
+        }
         if let Err(error) = rollouts
             .pass(&api, &state.manifests, &nodes, time::now_s())
             .await
