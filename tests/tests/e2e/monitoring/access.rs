@@ -22,21 +22,23 @@ use super::await_events;
 const READER: &str =
     "Admin/Status Admin/Backends Admin/ReadJournal Backups/List Monitoring/Events Nodes/List";
 const OPERATOR: &str = "Admin/Logs Admin/Restart Admin/TransferVip Admin/TransferLeader Admin/ListTokens Admin/RevokeToken Backups/Create \
-    Backups/Drill Keys/Encryption Keys/Renew Maintenance/Repair Maintenance/Defragment Maintenance/Disarm Monitoring/SupportFiles";
+    Backups/Drill Hosts/Reboot Hosts/SetMaintenance Keys/Encryption Keys/Renew Maintenance/Repair Maintenance/Defragment Maintenance/Disarm Monitoring/SupportFiles";
 const ROOT: &str = "Admin/Init Admin/Join Admin/Leave Admin/Recover Admin/Reset Admin/EndComponents Backups/Restore \
     Backups/Rehearse Maintenance/CheckReset";
-const FOR_USERS: [&str; 8] = [
+const FOR_USERS: [&str; 10] = [
     "Admin",
     "Backups",
+    "Hosts",
     "Keys",
     "Maintenance",
     "ManifestSets",
     "Monitoring",
+    "Nodes",
     "Upgrades",
     "Users",
 ];
-/// Joining hosts prove themselves with a token, and khavip's services are not on this port.
-const ELSEWHERE: [&str; 3] = ["Enrol", "Vip", "VipClients"];
+/// Joining hosts prove themselves with a token, `nodes::access` tests the node service, and the others are not on this port.
+const ELSEWHERE: [&str; 5] = ["Enrol", "NodeAgent", "NodeService", "Vip", "VipClients"];
 
 /// Without a name, the caller has no certificate.
 pub(crate) fn tls(directory: &Path, name: &str) -> ClientConfig {
