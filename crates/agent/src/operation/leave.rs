@@ -59,7 +59,7 @@ pub(crate) async fn run(
                 .cluster
                 .host()
                 .is_some_and(|host| host.removal.is_some());
-            let operation = begin(&member, actor, request.force).await?;
+            let operation = begin(&member, actor, request.force, &progress).await?;
             // This host may learn of its removal before the operation reaches its log.
             if member.cluster.state().operations.contains_key(&operation) {
                 Follower::new(&member, &progress, operation, resumed)
@@ -73,7 +73,12 @@ pub(crate) async fn run(
     await_cleanup(agent, &progress, &note).await
 }
 
-async fn begin(member: &Member, actor: &str, force: bool) -> Result<u64, AgentError> {
+async fn begin(
+    member: &Member,
+    actor: &str,
+    force: bool,
+    progress: &Progress<'_>,
+) -> Result<u64, AgentError> {
     let name = &member.cluster.record.host_name;
     if member
         .cluster
@@ -94,7 +99,7 @@ async fn begin(member: &Member, actor: &str, force: bool) -> Result<u64, AgentEr
         force,
         leaves: true,
     };
-    let operation = removal.submit(member, actor).await?;
+    let operation = removal.drain_and_submit(member, actor, progress).await?;
     applied(&member.cluster, CONTEXT, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&operation) || member.membership.removed().is_some()
     })

@@ -8,6 +8,7 @@
 //! This host only requests the removal and reports progress. The removal continues without it.
 
 mod node;
+mod pods;
 
 use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
@@ -78,7 +79,7 @@ pub(crate) async fn run(
             leaves: false,
         };
         (
-            removal.submit(&member, actor).await?,
+            removal.drain_and_submit(&member, actor, &progress).await?,
             host.removal.is_some(),
         )
     } else {
@@ -125,6 +126,29 @@ pub(crate) async fn begin(
     let host_name = &removal.host_name;
     wait_for_reports(&member.cluster).await;
     let _guard = member.cluster.removing.lock().await;
+    validate(member, removal).await?;
+    let command = Command::StartRemoval {
+        host_name: host_name.clone(),
+        forced: removal.force,
+        leaves: removal.leaves,
+    };
+    let operation = member
+        .cluster
+        .propose_here(actor, command)
+        .await
+        .map_err(|r| r.with_context(removal.context()))?;
+    member.wakeups.leader.notify_one();
+    Ok(operation)
+}
+
+/// Like [`begin`], but starts nothing.
+pub(crate) async fn check(member: &Member, removal: &RemovalRequest) -> Result<(), AgentError> {
+    wait_for_reports(&member.cluster).await;
+    validate(member, removal).await
+}
+
+async fn validate(member: &Member, removal: &RemovalRequest) -> Result<(), AgentError> {
+    let host_name = &removal.host_name;
     let state = member.cluster.state();
     let host = state
         .hosts
@@ -138,18 +162,7 @@ pub(crate) async fn begin(
         )?)?;
         refuse_loss_of_good_data(member, host, removal).await?;
     }
-    let command = Command::StartRemoval {
-        host_name: host_name.clone(),
-        forced: removal.force,
-        leaves: removal.leaves,
-    };
-    let operation = member
-        .cluster
-        .propose_here(actor, command)
-        .await
-        .map_err(|r| r.with_context(removal.context()))?;
-    member.wakeups.leader.notify_one();
-    Ok(operation)
+    Ok(())
 }
 
 /// The operator resets a removed host next, so its etcd data must not be the last good copy.
@@ -213,17 +226,37 @@ impl RemovalRequest {
         }
     }
 
-    /// Asks the leader to validate and start the removal.
-    ///
-    /// # Errors
-    /// The leader rejects it, or there is no leader.
-    pub(crate) async fn submit(&self, member: &Member, actor: &str) -> Result<u64, AgentError> {
-        let message = v1::RemoveRequest {
+    fn message(&self, actor: &str) -> v1::RemoveRequest {
+        v1::RemoveRequest {
             host_name: self.host_name.clone(),
             force: self.force,
             actor: actor.to_owned(),
             leaves: self.leaves,
-        };
+        }
+    }
+
+    /// Asks the leader whether it would start the removal.
+    async fn dry_run(&self, member: &Member, actor: &str) -> Result<(), AgentError> {
+        on_leader(
+            &member.cluster,
+            self.context(),
+            || async move { check(member, self).await.map(|()| 0) },
+            &self.message(actor),
+            |mut leader, mut call| async move {
+                call.set_timeout(etcd_hashes::HASH_TIMEOUT);
+                Ok(leader.check_removal(call).await?.into_inner().operation)
+            },
+        )
+        .await
+        .map(drop)
+    }
+
+    /// Asks the leader to validate and start the removal.
+    ///
+    /// # Errors
+    /// The leader rejects it, or there is no leader.
+    async fn submit(&self, member: &Member, actor: &str) -> Result<u64, AgentError> {
+        let message = self.message(actor);
         on_leader(
             &member.cluster,
             self.context(),

@@ -169,6 +169,21 @@ impl Peer for PeerService {
         Ok(Response::new(v1::RemoveResponse { operation }))
     }
 
+    async fn check_removal(
+        &self,
+        request: Request<v1::RemoveRequest>,
+    ) -> Result<Response<v1::RemoveResponse>, Status> {
+        self.caller(&request)?;
+        let request = request.into_inner();
+        let removal = remove::RemovalRequest {
+            host_name: request.host_name,
+            force: request.force,
+            leaves: request.leaves,
+        };
+        remove::check(&self.member, &removal).await?;
+        Ok(Response::new(v1::RemoveResponse::default()))
+    }
+
     async fn begin_restart(
         &self,
         request: Request<v1::BeginRestartRequest>,

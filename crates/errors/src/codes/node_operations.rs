@@ -18,5 +18,8 @@ sections! {
         NODE_ROLLOUT_ABORTED = "KHA4405",
             "A node rollout was aborted, so some nodes do not run the spec's bundle or kubelet configuration.",
             "Change the spec back, or continue with `khactl upgrade apply` and the bundle that the control plane already runs.";
+        NODE_ROLLOUT_REVERTED = "KHA4406",
+            "A node reports another bundle or kubelet configuration than the one that it was updated to. No rollout begins for it.",
+            "Find out what changed the node. `khactl maintenance begin HOST` and `khactl maintenance end HOST` let it be updated again.";
     }
 }

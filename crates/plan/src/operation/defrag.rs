@@ -11,6 +11,7 @@ use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
 use super::conflicts::{Wanted, conflicts};
+use super::health::relies_on_maintenance;
 use super::rolling::{self, LOST_MS, Policy, Reaction, Rolling};
 use super::{RestartVerdict, Run, StepDef, TURN, Table, advance, unless_stalled};
 use crate::cluster::agreement;
@@ -73,6 +74,12 @@ fn blocker(cx: &ClusterCx<'_>, own: Option<OperationKind>) -> Option<String> {
     let down = down.filter(|_| !alarms::has_alarm(cx, NOSPACE));
     down.map(|host| format!("the etcd member of {} is not ready", host.name))
         .or_else(|| rolling::imminent_restart(cx))
+        .or_else(|| {
+            alarms::voters(cx)
+                .into_iter()
+                .find_map(|host| relies_on_maintenance(cx, host))
+                .filter(|_| !alarms::has_alarm(cx, NOSPACE))
+        })
 }
 
 /// Validates a defragmentation.

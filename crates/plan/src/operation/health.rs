@@ -88,6 +88,23 @@ fn is_ready(cx: &ClusterCx<'_>, host: &Host, component: ComponentName) -> bool {
         .is_some_and(|found| found.state == ComponentState::Ready)
 }
 
+/// Why the quorum cannot spare `host`, given that a member in maintenance may be powered off at any time.
+pub(super) fn relies_on_maintenance(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
+    let mut others = cx.hosts();
+    others.retain(|other| other.id != host.id);
+    let is_marked = |other: &Host| cx.state.nodes.maintenance.contains_key(&other.name);
+    let reliable = others
+        .iter()
+        .filter(|other| !is_marked(other) && cx.report(other.id).is_some());
+    let marked = others.iter().find(|other| is_marked(other))?;
+    (reliable.count() <= cx.state.hosts.len() / 2).then(|| {
+        format!(
+            "the quorum would depend on {}, which is in maintenance",
+            marked.name
+        )
+    })
+}
+
 pub(super) fn check_host_restart(
     cx: &ClusterCx<'_>,
     component: ComponentName,
@@ -116,6 +133,11 @@ pub(super) fn check_host_restart(
                 group.name(),
                 meanwhile.describe()
             ));
+        }
+        if let Some(cause) =
+            relies_on_maintenance(cx, host).filter(|_| is_ready(cx, host, component))
+        {
+            return RestartVerdict::Unsafe(cause);
         }
     }
     let mut others = targets(cx, service, "");

@@ -19,6 +19,8 @@ use crate::nodes::has_kubelet;
 const KIND: OperationKind = OperationKind::NodeRollout;
 /// The parameter with the id of the configuration.
 const CONFIG: &str = "config";
+/// The shortest update. A Node's Ready condition may date from before the restart, and a kubelet revises it every ten seconds.
+const SETTLE_MS: u64 = 15_000;
 
 pub(super) static TABLE: Table = Table {
     recheck: true,
@@ -43,7 +45,15 @@ fn reporting<'a>(cx: &ClusterCx<'a>) -> Vec<(&'a str, &'a NodeReport)> {
 fn is_needed(cx: &ClusterCx<'_>, config: &str) -> bool {
     reporting(cx)
         .iter()
-        .any(|(_, report)| report.config_id != config)
+        .any(|(name, report)| report.config_id != config && !was_updated(cx, name, config))
+}
+
+/// Whether the node's last turn updated it to `config`. Its reports then begin no rollout, because they may be false.
+fn was_updated(cx: &ClusterCx<'_>, name: &str, config: &str) -> bool {
+    let turn = cx.state.nodes.turns.get(name);
+    turn.filter(|turn| turn.is_finished_update())
+        .and_then(|turn| cx.state.operations.get(&turn.operation))
+        .is_some_and(|rollout| config_of(rollout) == config)
 }
 
 fn config_of(rollout: &Operation) -> &str {
@@ -123,7 +133,15 @@ fn proceed(cx: &ClusterCx<'_>, config: &str, name: &str, turn: &NodeTurn) -> Ste
     let switching = report
         .filter(|report| report.config_id != config)
         .map(|_| format!("{name} has not switched yet"));
-    match switching.or_else(|| node_turns::unready(cx, name, None)) {
+    let left_ms = SETTLE_MS.saturating_sub(cx.wall_ms.abs_diff(turn.since_ms));
+    match switching
+        .or_else(|| node_turns::unready(cx, name, None))
+        .or_else(|| stale_object(cx, name))
+    {
+        None if left_ms > 0 => Step::Wait(
+            format!("{name} is updated, and must stay Ready"),
+            Some(cx.now_ms + left_ms),
+        ),
         None => node_turns::finish(turn.operation, name),
         Some(cause)
             if cx.wall_ms - turn.since_ms > READY_WITHIN_MS.cast_signed()
@@ -136,6 +154,29 @@ fn proceed(cx: &ClusterCx<'_>, config: &str, name: &str, turn: &NodeTurn) -> Ste
             )
         }
         Some(cause) => Step::Wait(cause, None),
+    }
+}
+
+/// A Node that shows another version has its Ready condition from the previous kubelet.
+fn stale_object(cx: &ClusterCx<'_>, name: &str) -> Option<String> {
+    let (report, object) = (cx.nodes.report(name, cx.now_ms)?, cx.nodes.object(name)?);
+    (release(&report.kubelet_version) != release(&object.kubelet_version))
+        .then(|| format!("the new kubelet of {name} has not updated its Node"))
+}
+
+/// A version without the suffix of its build.
+fn release(version: &str) -> Option<&str> {
+    version.trim_start_matches('v').split(['-', '+']).next()
+}
+
+/// Whether a node is out of service with `config`, outside a turn.
+fn has_failed(cx: &ClusterCx<'_>, id: u64, config: &str, name: &str) -> bool {
+    match node_turns::turn_of(cx, id, name) {
+        Some(turn) => turn.is_finished_update() && node_turns::unready(cx, name, None).is_some(),
+        None => cx
+            .nodes
+            .report(name, cx.now_ms)
+            .is_some_and(|report| report.config_id == config && !report.healthy),
     }
 }
 
@@ -161,12 +202,8 @@ fn begin_next(cx: &ClusterCx<'_>, id: u64, config: &str) -> Step {
         return Step::Wait(format!("{name} is fetching the node bundle"), None);
     }
     // A node that fails after its turn counts too, so that a bad configuration does not spread.
-    let failed = nodes
-        .iter()
-        .filter(|(other, theirs)| {
-            theirs.config_id == config && !theirs.healthy && cx.state.node_turn(other).is_none()
-        })
-        .map(|(other, _)| *other);
+    let names = cx.state.nodes.records.keys().map(String::as_str);
+    let failed = names.filter(|other| takes_part(cx, other) && has_failed(cx, id, config, other));
     let current = cx
         .state
         .turns_in(id)
@@ -180,6 +217,27 @@ fn begin_next(cx: &ClusterCx<'_>, id: u64, config: &str) -> Step {
 
 pub(super) fn problem(cx: &ClusterCx<'_>) -> Option<Problem> {
     let config = cx.nodes.config.as_ref()?.id.as_str();
+    aborted_problem(cx, config).or_else(|| reverted_problem(cx, config))
+}
+
+fn reverted_problem(cx: &ClusterCx<'_>, config: &str) -> Option<Problem> {
+    let (name, _) = reporting(cx)
+        .into_iter()
+        .find(|(name, report)| report.config_id != config && was_updated(cx, name, config))?;
+    Some(Problem {
+        code: codes::NODE_ROLLOUT_REVERTED.to_owned(),
+        host: name.to_owned(),
+        subject: String::new(),
+        text: format!(
+            "{name} was updated, but now reports another bundle or kubelet configuration"
+        ),
+        advice: format!(
+            "find out what changed the node; to update it again, run `khactl maintenance begin {name}` and `khactl maintenance end {name}`"
+        ),
+    })
+}
+
+fn aborted_problem(cx: &ClusterCx<'_>, config: &str) -> Option<Problem> {
     (aborted(cx.state) == Some(config) && is_needed(cx, config)).then(|| Problem {
         code: codes::NODE_ROLLOUT_ABORTED.to_owned(),
         host: String::new(),

@@ -8,7 +8,7 @@ use khactl_model::state::{DRAIN, EtcdStage, Host, NodeTurn, Operation};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::conflicts::{self, Wanted};
-use super::health::{RestartVerdict, check_host_restart, unready};
+use super::health::{RestartVerdict, check_host_restart, relies_on_maintenance, unready};
 use super::node_turns::{self, turn_of};
 use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction, Rolling};
 use super::{Run, StepDef, Table, advance, roles};
@@ -162,8 +162,20 @@ pub fn confirm_reboot(cx: &ClusterCx<'_>, name: &str, boot_id: &str) -> Result<u
     }
 }
 
+/// Names a member that still reports, but must not be counted on.
+pub(super) fn imminent(cx: &ClusterCx<'_>) -> Option<String> {
+    let host = cx
+        .staying()
+        .into_iter()
+        .find(|host| is_imminent(cx, host))?;
+    Some(format!(
+        "{} was told to reboot, and may still do so",
+        host.name
+    ))
+}
+
 /// Whether a member may be shutting down although its turn has ended, as after an abort.
-pub(super) fn is_imminent(cx: &ClusterCx<'_>, host: &Host) -> bool {
+fn is_imminent(cx: &ClusterCx<'_>, host: &Host) -> bool {
     cx.report(host.id)
         .is_some_and(|report| was_told(cx, &host.name, &report.boot_id, DOWN_WITHIN_MS))
         && cx
@@ -221,19 +233,8 @@ fn hidden_risk(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
     {
         return Some("etcd is being restored, or a member has yet to join it".to_owned());
     }
-    let mut others = cx.hosts();
-    others.retain(|other| other.id != host.id);
-    let is_marked = |other: &Host| cx.state.nodes.maintenance.contains_key(&other.name);
-    let reliable = others
-        .iter()
-        .filter(|other| !is_marked(other) && cx.report(other.id).is_some());
-    if reliable.count() <= cx.state.hosts.len() / 2
-        && let Some(marked) = others.iter().find(|other| is_marked(other))
-    {
-        return Some(format!(
-            "the quorum would depend on {}, which is in maintenance",
-            marked.name
-        ));
+    if let Some(cause) = relies_on_maintenance(cx, host) {
+        return Some(cause);
     }
     // The health checks are all that khactl knows of an external control plane.
     let balancer = cx
@@ -399,6 +400,11 @@ impl Rolling for MemberTurn<'_> {
     }
 
     fn complete(&self, cx: &ClusterCx<'_>, host: &Host) -> Step {
-        finish_when_ready(cx, &host.name, self.turn)
+        match finish_when_ready(cx, &host.name, self.turn) {
+            Step::Wait(cause, _) if rolling::worked_ms(cx, self, host) >= READY_WITHIN_MS => {
+                Step::Fail(format!("five minutes after the reboot, {cause}"))
+            }
+            step => step,
+        }
     }
 }

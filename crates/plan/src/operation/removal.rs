@@ -109,7 +109,8 @@ fn leave_lease(cx: &ClusterCx<'_>, host: &Host, kind: OperationKind) -> Option<S
         return None;
     }
     // A dead host does not wait: the restart may be stuck because of it.
-    let conflict = conflicts::blocker(cx.state, Wanted::Operation(kind), None);
+    let conflict = conflicts::blocker(cx.state, Wanted::Operation(kind), None)
+        .or_else(|| super::reboot::imminent(cx));
     if let Some(cause) = conflict.filter(|_| cx.report(host.id).is_some()) {
         return Some(Step::Wait(
             format!("{} leaves later: {cause}", host.name),

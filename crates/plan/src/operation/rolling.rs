@@ -168,7 +168,7 @@ fn verify(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> Step {
 
 /// How long the host has had for its work. khavip's age stands for the host's uptime, so time switched off does not count.
 /// A restore stops the components, so the time begins again at its last step.
-fn worked_ms(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> u64 {
+pub(super) fn worked_ms(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> u64 {
     let up_ms = cx
         .component(host.id, ComponentName::Khavip)
         .map_or(0, |khavip| khavip.ran_ms);
@@ -198,15 +198,8 @@ pub(super) fn other_change(cx: &ClusterCx<'_>, kind: OperationKind) -> Option<St
 
 /// An abort ends a turn, but a host that was told to restart still does, and its last report is from before that.
 pub(super) fn imminent_restart(cx: &ClusterCx<'_>) -> Option<String> {
-    if let Some(host) = cx
-        .staying()
-        .into_iter()
-        .find(|host| super::reboot::is_imminent(cx, host))
-    {
-        return Some(format!(
-            "{} was told to reboot, and may still do so",
-            host.name
-        ));
+    if let Some(cause) = super::reboot::imminent(cx) {
+        return Some(cause);
     }
     let restarting = cx.staying().into_iter().find(|host| {
         cx.report(host.id)

@@ -26,7 +26,7 @@ use khactl_model::status::Problem;
 use std::collections::BTreeSet;
 
 use super::conflicts::{self, Wanted};
-use super::health::{has_exited_repeatedly, is_crash_looping, is_healthy};
+use super::health::{has_exited_repeatedly, is_crash_looping, is_healthy, relies_on_maintenance};
 use super::rolling::{self, Policy, Reaction, Rolling};
 use super::{Run, StepDef, TURN, Table};
 use crate::cluster::alarms;
@@ -308,7 +308,11 @@ fn health_blocker(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
                 .iter()
                 .find_map(|host| unhealthy_reason(cx, host, &failing))
         })
-        .or_else(|| failing.is_empty().then(|| recent_exit(cx)).flatten())
+        .or_else(|| {
+            recent_exit(cx)
+                .or_else(|| relies_on_maintenance(cx, next))
+                .filter(|_| failing.is_empty())
+        })
 }
 
 fn drain(host: &Host, revision: u64) -> Step {

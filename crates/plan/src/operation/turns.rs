@@ -7,7 +7,9 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentReport, HostReport};
 use khactl_model::state::{DRAIN, Host, Operation, RESTART};
 
-use super::health::{RestartVerdict, check_host_restart, is_healthy, unready};
+use super::health::{
+    RestartVerdict, check_host_restart, is_healthy, relies_on_maintenance, unready,
+};
 use super::rolling::{self, Policy, Rolling};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
@@ -128,7 +130,7 @@ impl Turns<'_> {
                 })
         };
         let cause = rolling::other_change(cx, self.record.kind).or_else(|| match self.gate {
-            Gate::AllReady => unready(cx),
+            Gate::AllReady => unready(cx).or_else(|| relies_on_maintenance(cx, host)),
             Gate::Safe => risk(),
             Gate::Either => unready(cx).and_then(|_| risk()),
         })?;

@@ -145,6 +145,121 @@ fn a_broken_configuration_stops_at_max_unavailable_and_a_correction_replaces_it(
 }
 
 #[test]
+fn an_update_does_not_end_on_a_ready_condition_that_may_be_stale() {
+    let mut cluster = begin(Kind::NodeRollout, 2);
+    cluster.run_until(|cluster| cluster.state.node_switches("n1"));
+    cluster.nodes_act();
+    for (early_s, version, ends) in [
+        (0, "v1.34.3+build", true),
+        (5, "v1.34.3", false),
+        (0, "v1.33.4", false),
+    ] {
+        let mut cluster = cluster.clone();
+        cluster.wall_s -= early_s;
+        let facts = &mut cluster.nodes.facts;
+        facts.reports.get_mut("n1").unwrap().0.kubelet_version = "v1.34.3".into();
+        let objects = facts.objects.as_mut().unwrap();
+        objects.get_mut("n1").unwrap().kubelet_version = version.into();
+        for effect in cluster.plan_cluster().effects {
+            cluster.carry_out("cp1", &effect);
+        }
+        assert_eq!(cluster.state.nodes.turns["n1"].finished, ends, "{version}");
+    }
+}
+
+#[test]
+fn a_node_that_fails_after_its_turn_holds_up_the_rollout() {
+    for silent in [false, true] {
+        let mut cluster = with_nodes(1);
+        cluster.nodes.configure("second");
+        cluster.run_until(|cluster| cluster.state.node_switches("n2"));
+        if silent {
+            cluster.nodes.silent.insert("n1".to_owned());
+            cluster.pass(30_000);
+        } else {
+            cluster.nodes.not_ready.insert("n1".to_owned());
+        }
+        rounds(&mut cluster, 20);
+        assert_eq!(cluster.nodes.running("second"), 2);
+        cluster.set_maintenance("n1", true);
+        finish(&mut cluster);
+        assert_eq!(cluster.nodes.running("second"), 3);
+    }
+}
+
+#[test]
+fn an_updated_node_begins_another_rollout_only_after_maintenance() {
+    let mut cluster = begin(Kind::NodeRollout, 2);
+    finish(&mut cluster);
+    cluster
+        .nodes
+        .configs
+        .insert("n1".to_owned(), "first".to_owned());
+    finish(&mut cluster);
+    assert_eq!(cluster.nodes.running("second"), 1);
+    assert!(problem_text(&cluster, codes::NODE_ROLLOUT_REVERTED).contains("n1 was updated"));
+    cluster.set_maintenance("n1", true);
+    cluster.set_maintenance("n1", false);
+    finish(&mut cluster);
+    assert_eq!(cluster.nodes.running("second"), 2);
+}
+
+#[test]
+fn a_member_whose_node_stays_not_ready_fails_the_reboot() {
+    let mut cluster = FakeCluster::at_level(2, 3);
+    cluster.add_nodes(&["cp2"], 1);
+    cluster.nodes.not_ready.insert("cp2".to_owned());
+    let id = cluster.reboot_all().unwrap();
+    rounds(&mut cluster, 60);
+    assert_eq!(cluster.state.host_in_turn(), Some(2));
+    cluster.turn_since_ms = Some(cluster.now_ms);
+    cluster.pass(301_000);
+    cluster.wall_s += 301;
+    finish(&mut cluster);
+    assert_eq!(cluster.state.operations[&id].state, OperationState::Failed);
+    assert_eq!(cluster.nodes.rebooted, ["cp2"]);
+    assert!(!cluster.state.is_drained(2));
+}
+
+#[test]
+fn no_member_leaves_while_an_aborted_reboot_may_still_take_place() {
+    let mut cluster = told_to_reboot();
+    cluster.propose(abort(&cluster.state, 1, "test"));
+    cluster.propose(Command::StartRemoval {
+        host_name: "cp3".to_owned(),
+        forced: true,
+        leaves: true,
+    });
+    rounds(&mut cluster, 20);
+    assert!(cluster.state.lease.members.contains(&3) && cluster.runs("cp3", Etcd));
+    cluster.wall_s += 301;
+    cluster.run_until(|cluster| !cluster.state.hosts.contains_key("cp3"));
+}
+
+#[test]
+fn no_turn_makes_the_quorum_depend_on_a_member_in_maintenance() {
+    for (size, allowed) in [(3, false), (5, true)] {
+        let mut cluster = FakeCluster::at_level(2, size);
+        cluster.set_maintenance("cp3", true);
+        assert_eq!(cluster.clone().defragment("").is_ok(), allowed);
+        assert_eq!(cluster.restart(Etcd).is_ok(), allowed);
+    }
+    for kind in [Kind::Rollout, Kind::Upgrade, Kind::Rotate] {
+        let mut cluster = begin(kind, 2);
+        cluster.set_maintenance("cp3", true);
+        for _ in 0..60 {
+            cluster.round();
+            assert!(
+                !cluster.state.is_drained(1) && !cluster.state.is_drained(2),
+                "{kind:?}"
+            );
+        }
+        cluster.set_maintenance("cp3", false);
+        cluster.run_until(|cluster| cluster.state.is_drained(2));
+    }
+}
+
+#[test]
 fn silent_nodes_and_those_in_maintenance_get_a_later_rollout() {
     let mut cluster = with_nodes(1);
     cluster.nodes.silent.insert("n1".to_owned());

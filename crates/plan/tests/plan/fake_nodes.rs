@@ -23,6 +23,8 @@ pub(crate) struct FakeNodes {
     pub(crate) rebooted: Vec<String>,
     pub(crate) reboot_required: BTreeSet<String>,
     pub(crate) silent: BTreeSet<String>,
+    /// Their Nodes are not Ready, although their agents report them as healthy.
+    pub(crate) not_ready: BTreeSet<String>,
     /// No drain completes.
     pub(crate) budget_blocks: bool,
     /// The members' reboot command has no effect.
@@ -116,6 +118,10 @@ impl FakeCluster {
                 self.propose(TurnCommand::Drained { operation, name }.into());
             } else if turn.started && !self.is_silent(&name) {
                 if self.state.node_switches(&name) {
+                    // A switch takes as long as the leader waits for it to settle.
+                    if self.wall_ms() - turn.since_ms < 15_000 {
+                        self.wall_s += 15;
+                    }
                     self.nodes
                         .configs
                         .insert(name, self.nodes.facts.config.clone().unwrap().id);
@@ -164,7 +170,7 @@ impl FakeCluster {
             }
             let (boot_id, healthy) = (self.nodes.boot_id(&name), config_id != BROKEN);
             let object = NodeObject {
-                ready: healthy,
+                ready: healthy && !self.nodes.not_ready.contains(&name),
                 boot_id: boot_id.clone(),
                 ..NodeObject::default()
             };

@@ -5,13 +5,12 @@
 //! ```
 
 use khactl_model::nodes::NodeStatus;
-use khactl_model::state::{ClusterState, RecordCommand, TurnCommand};
+use khactl_model::state::{ClusterState, RecordCommand};
 use khactl_proto::v1;
 use std::time::Duration;
 
-use super::CONTEXT;
+use super::{CONTEXT, pods};
 use crate::error::AgentError;
-use crate::operation::drain::await_drained;
 use crate::operation::progress::Progress;
 use crate::operation::{LOG_TIMEOUT, applied};
 use crate::state::member::Member;
@@ -28,7 +27,6 @@ pub(super) async fn run(
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
     let (cluster, name) = (&member.cluster, &request.host);
-    let graceful = !request.force && !is_silent(member, name).await;
     let is_running = |state: &ClusterState| {
         state
             .nodes
@@ -39,25 +37,15 @@ pub(super) async fn run(
     let is_gone = |state: &ClusterState| !state.nodes.records.contains_key(name);
     progress.finish("check").await;
 
-    if graceful && is_running(&cluster.state()) {
+    // The kubelet outlives its agent, so a silent node may still run Pods.
+    if !request.force && is_running(&cluster.state()) {
         progress.begin("drain").await;
-        let mark = TurnCommand::SetMaintenance {
-            name: name.clone(),
-            active: true,
-        };
-        cluster.propose(actor, mark.into()).await?;
-        cluster.barrier().await?;
-        await_drained(member, name).await.map_err(|error| AgentError {
-            advice: format!(
-                "fix the cause and run the command again, or add `--force` to skip the drain; to keep the node, run \
-                 `khactl maintenance end {name}`"
-            ),
-            ..error
-        })?;
+        pods::drain(member, actor, name).await?;
         progress.finish("drain").await;
     }
 
     progress.begin("stop").await;
+    let graceful = !request.force && !is_silent(member, name).await;
     if is_running(&cluster.state()) {
         cluster
             .propose(actor, RecordCommand::Stop { name: name.clone() }.into())
@@ -86,9 +74,11 @@ pub(super) async fn run(
         applied(cluster, CONTEXT, LOG_TIMEOUT, is_gone).await?;
     }
     progress.finish("record").await;
+    let flag = if stopped { "" } else { " --force" };
     let text = format!(
         "node {name} is removed, and the leader deletes its Node object. Its kubelet's certificate stays valid until it expires or \
-         the CA is rotated (`khactl certs rotate-ca kubernetes`). To reuse the machine, run `khactl reset` on it"
+         the CA is rotated (`khactl certs rotate-ca kubernetes`); if the machine was stolen, do not reuse its name until then. \
+         To reuse the machine, run `khactl reset{flag}` on it"
     );
     progress.done(&text).await;
     Ok(())

@@ -22,6 +22,13 @@ pub struct NodeTurn {
     pub finished: bool,
 }
 
+impl NodeTurn {
+    /// Whether the turn has ended after the node was told to switch its configuration.
+    pub fn is_finished_update(&self) -> bool {
+        self.started && self.finished && self.reboot_from.is_none()
+    }
+}
+
 /// Each of these is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -199,8 +206,15 @@ impl ClusterState {
                 self.require_host_or_node(name)?;
                 if *active {
                     self.nodes.maintenance.entry(name.clone()).or_insert(at_ms);
-                } else {
-                    self.nodes.maintenance.remove(name);
+                } else if self.nodes.maintenance.remove(name).is_some()
+                    && self
+                        .nodes
+                        .turns
+                        .get(name)
+                        .is_some_and(NodeTurn::is_finished_update)
+                {
+                    // The maintenance may have interrupted or undone the update, so the node may need another.
+                    self.nodes.turns.remove(name);
                 }
             }
             TurnCommand::SetNextBundle { directory } => {

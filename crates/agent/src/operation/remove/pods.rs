@@ -1,0 +1,95 @@
+//! Evicts a host's Pods before its removal, which stops their containers without regard to budgets or grace periods.
+
+use khactl_errors::codes;
+use khactl_model::state::TurnCommand;
+use khactl_plan::nodes::has_kubelet;
+use std::time::Duration;
+
+use super::RemovalRequest;
+use crate::error::AgentError;
+use crate::operation::drain::await_drained;
+use crate::operation::progress::Progress;
+use crate::state::member::Member;
+use crate::status::cluster_status;
+
+/// `--force` cannot skip a member's drain, because every removal from three healthy members needs that flag.
+const FORCED_DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
+
+impl RemovalRequest {
+    /// Starts a member's removal, after a drain if khactl runs its kubelet.
+    pub(in crate::operation) async fn drain_and_submit(
+        &self,
+        member: &Member,
+        actor: &str,
+        progress: &Progress<'_>,
+    ) -> Result<u64, AgentError> {
+        let (state, name) = (member.cluster.state(), &self.host_name);
+        let runs_pods = state.staying().any(|host| host.name == *name)
+            && state
+                .readable_spec()
+                .is_some_and(|spec| has_kubelet(&spec, &state, name));
+        if !runs_pods {
+            return self.submit(member, actor).await;
+        }
+        // A removal that is refused must evict nothing.
+        self.dry_run(member, actor).await?;
+        let hosts = cluster_status::of_cluster(member).await.hosts;
+        // The replacement of a lost member must not depend on the Kubernetes API or on a budget.
+        if hosts
+            .iter()
+            .any(|host| host.name == *name && host.state == "silent")
+        {
+            let text = format!(
+                "{name} is silent and is not drained, so its containers may run until it is reset or powered off"
+            );
+            progress.warn("check", &text).await;
+            return self.submit(member, actor).await;
+        }
+        progress.finish("check").await;
+        progress.begin("drain").await;
+        let draining = Box::pin(drain(member, actor, name));
+        if self.force {
+            match tokio::time::timeout(FORCED_DRAIN_TIMEOUT, draining).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) if error.code == codes::HOST_MAINTENANCE_ENDED => return Err(error),
+                _ => {
+                    let text = format!(
+                        "the drain of {name} is incomplete; the removal stops its remaining Pods"
+                    );
+                    progress.warn("drain", &text).await;
+                }
+            }
+        } else {
+            draining.await?;
+        }
+        progress.finish("drain").await;
+        progress.begin("check").await;
+        self.submit(member, actor)
+            .await
+            .map_err(|error| with_way_back(error, name))
+    }
+}
+
+/// Puts the host into maintenance, which its removal ends, and waits until it has no Pod left to evict.
+pub(super) async fn drain(member: &Member, actor: &str, name: &str) -> Result<(), AgentError> {
+    let mark = TurnCommand::SetMaintenance {
+        name: name.to_owned(),
+        active: true,
+    };
+    member.cluster.propose(actor, mark.into()).await?;
+    await_drained(member, name).await.map_err(|error| {
+        let advice = "fix the cause and run the command again, or add `--force` to proceed anyway"
+            .to_owned();
+        with_way_back(AgentError { advice, ..error }, name)
+    })
+}
+
+fn with_way_back(error: AgentError, name: &str) -> AgentError {
+    AgentError {
+        advice: format!(
+            "{}; to keep {name} in service, run `khactl maintenance end {name}`",
+            error.advice
+        ),
+        ..error
+    }
+}
