@@ -212,7 +212,6 @@ fn a_member_whose_node_stays_not_ready_fails_the_reboot() {
     let id = cluster.reboot_all().unwrap();
     rounds(&mut cluster, 60);
     assert_eq!(cluster.state.host_in_turn(), Some(2));
-    cluster.turn_since_ms = Some(cluster.now_ms);
     cluster.pass(301_000);
     cluster.wall_s += 301;
     finish(&mut cluster);
