@@ -12,9 +12,9 @@ fn command() -> String {
     std::env::var(VARIABLE).unwrap_or_default()
 }
 
-/// Whether this process has a reboot command.
+/// Whether this process has a reboot command, and a boot id: without one, a request would match again after every boot.
 pub fn is_possible() -> bool {
-    !command().trim().is_empty()
+    !command().trim().is_empty() && khactl_sys::boot::id().is_ok_and(|id| !id.is_empty())
 }
 
 /// Whether the operating system asks for a reboot.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use khactl_bundle::{MANIFEST, Manifest, Staging, digest};
+use khactl_errors::codes;
 use khactl_host::files;
 use khactl_proto::v1::node_service_client::NodeServiceClient;
 use khactl_proto::v1::{DescribeNodeBundleRequest, PullProgramRequest};
@@ -47,7 +48,11 @@ pub(crate) async fn run(node: Arc<Node>) {
                 .await
                 .err();
             let failed = error.is_some();
-            node.set_error("bundle", error);
+            // The leader limits downloads, and waiting for one is no fault of this node.
+            node.set_error(
+                "bundle",
+                error.filter(|error| error.code != codes::NODE_SERVICE_UNAVAILABLE),
+            );
             if failed {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;

@@ -158,7 +158,7 @@ async fn session(node: &Node, endpoint: &str) -> Result<String> {
         (request.desired_id, request.peers_id) = (answer.desired_id, answer.peers_id);
 
         let mut rebooted = Ok(());
-        if reboot_from.as_ref() == Some(&report.boot_id) {
+        if !report.boot_id.is_empty() && reboot_from.as_ref() == Some(&report.boot_id) {
             tracing::info!("rebooting at the leader's request");
             rebooted = khactl_host::reboot::reboot().await.context("reboot");
             if rebooted.is_ok() {

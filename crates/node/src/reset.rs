@@ -68,8 +68,7 @@ pub(crate) async fn run(node: &Node, force: bool, logs: bool) -> Result<Vec<Stri
         return Ok(remove_if_empty(&config.data_dir));
     }
     if !force && !resumed {
-        let refused = node.contact.borrow().refused;
-        check(&node.current(), refused, config.is_member()?)?;
+        check(&node.current(), config.is_member()?)?;
     }
     node.write(RESETTING, "").await?;
     node.halt(&mut tasks).await;
@@ -89,9 +88,9 @@ pub(crate) async fn run(node: &Node, force: bool, logs: bool) -> Result<Vec<Stri
         .await
         .context(CONTEXT)?;
 
-    let mut kept = Box::pin(khactl_overlay::remove(&config.overlay())).await;
-    kept.extend(settings::undo(node).await);
     let had_kubelet = config.owns_kubelet();
+    let mut kept = Box::pin(khactl_overlay::remove(&config.overlay(), had_kubelet)).await;
+    kept.extend(settings::undo(node).await);
     let other_network = node.current().desired.network.is_none();
     volumes::remove(&paths).await?;
     node.membership.send_replace(Membership::default());
@@ -115,11 +114,12 @@ pub(crate) async fn run(node: &Node, force: bool, logs: bool) -> Result<Vec<Stri
     Ok(kept)
 }
 
-fn check(membership: &Membership, refused: bool, is_member: bool) -> Result<()> {
+/// A member's refusal does not show a removal: a cluster that was restored from an older backup refuses nodes that are in use.
+fn check(membership: &Membership, is_member: bool) -> Result<()> {
     let readable = !membership.name.is_empty();
     // khad has made its own checks before it gave up its state.
     let former_member = readable && membership.token_id.is_none() && !is_member;
-    if membership.desired.stop || refused || former_member {
+    if membership.desired.stop || former_member {
         return Ok(());
     }
     Err(NodeError::new(
@@ -127,7 +127,7 @@ fn check(membership: &Membership, refused: bool, is_member: bool) -> Result<()> 
         CONTEXT,
         "this host may still be a node of its cluster, and run Pods",
         &format!(
-            "run `khactl remove {}` on a control-plane host first, or use `--force`",
+            "run `khactl remove {}` on a control-plane host first; if it is already removed, use `--force`",
             if readable {
                 membership.name.as_str()
             } else {
@@ -188,18 +188,14 @@ mod tests {
     #[test]
     fn a_node_in_use_needs_force() {
         let mut membership = Membership::default();
-        assert!(
-            check(&membership, false, false).is_err(),
-            "unreadable state"
-        );
+        assert!(check(&membership, false).is_err(), "unreadable state");
         membership.name = "n1".into();
-        assert!(check(&membership, false, true).is_err(), "a member");
-        assert!(check(&membership, false, false).is_ok(), "a former member");
+        assert!(check(&membership, true).is_err(), "a member");
+        assert!(check(&membership, false).is_ok(), "a former member");
         membership.token_id = Some("abcdef".into());
-        assert!(check(&membership, false, false).is_err(), "a node");
-        assert!(check(&membership, true, false).is_ok(), "a refused node");
+        assert!(check(&membership, false).is_err(), "a node");
         membership.desired.stop = true;
-        assert!(check(&membership, false, false).is_ok(), "a stopped node");
+        assert!(check(&membership, false).is_ok(), "a stopped node");
     }
 
     #[tokio::test]

@@ -10,7 +10,7 @@ use khactl_errors::codes;
 use khactl_host::probe::Probe;
 use khactl_host::process::{ProcessName, ProcessSpec, Processes};
 use khactl_host::{files, logs, network};
-use khactl_model::nodes::{Desired, NodeConfig};
+use khactl_model::nodes::{Desired, NodeConfig, Trust};
 use khactl_model::spec::AddressPrefix;
 use khactl_overlay::{Health, Network};
 use khactl_sys::clock::boottime;
@@ -50,8 +50,8 @@ struct Runtime {
     prepared: Option<bool>,
     /// Zero unless the last import of images failed.
     import_after: Duration,
-    /// The credentials that the kubelet was last given. The file may already hold newer ones.
-    kubelet_pem: String,
+    /// The CAs and the credentials that the kubelet was last started with. The files may already hold newer ones.
+    kubelet_keys: Option<(String, String)>,
 }
 
 /// Starts the tasks of a joined node.
@@ -65,7 +65,7 @@ pub(crate) async fn start(node: &Arc<Node>, tasks: &mut JoinSet<()>) -> Result<(
         network,
         prepared: None,
         import_after: Duration::ZERO,
-        kubelet_pem: String::new(),
+        kubelet_keys: None,
     };
     tasks.spawn(runtime.run(health));
     tasks.spawn(khactl_overlay::run(node.config.overlay(), wanted, reporter));
@@ -105,11 +105,12 @@ impl Runtime {
             let settled = outcome == Ok(true);
             let starting = outcome == Ok(false) && boottime() < last_event + START_TIMEOUT;
             let Health { ready, problems } = health.borrow_and_update().clone();
-            let keys_in_use = settled
+            // A lasting fault that has nothing to do with keys must not block a rotation.
+            let keys_in_use = !starting
                 && !credentials::agent_is_due(&node, &desired.trust)
                 && (desired.stop
                     || !node.config.owns_kubelet()
-                    || !credentials::kubelet_is_due(&self.kubelet_pem, &desired.trust));
+                    || self.kubelet_has_keys(&desired.trust));
             node.set_error("runtime", outcome.err());
             node.set_problems("network", problems);
             node.update_report(|report| {
@@ -135,6 +136,21 @@ impl Runtime {
                 Ok(()) = health.changed() => {}
             }
         }
+    }
+
+    fn kubelet_has_keys(&self, trust: &Trust) -> bool {
+        let running = self
+            .processes
+            .fact(ProcessName::Kubelet)
+            .is_some_and(|fact| fact.running);
+        let pem = self.node.read(KUBELET_PEM);
+        !credentials::kubelet_is_due(&pem, trust)
+            && !runs_with_other_keys(
+                running,
+                self.kubelet_keys.as_ref(),
+                &trust.kubernetes_ca_pem,
+                &pem,
+            )
     }
 
     /// Returns whether every process that should run is healthy.
@@ -212,8 +228,8 @@ impl Runtime {
             };
             node.set_error("images", imported.err());
         }
-        self.kubelet_pem = node.read(KUBELET_PEM);
-        if self.kubelet_pem.is_empty() || !self.kubelet(membership, &current, &platform).await? {
+        let pem = node.read(KUBELET_PEM);
+        if pem.is_empty() || !self.kubelet(membership, &current, &platform, pem).await? {
             return Ok(false);
         }
         bundle::prune(&node, &current.bundle_digest).await?;
@@ -322,10 +338,11 @@ impl Runtime {
     }
 
     async fn kubelet(
-        &self,
+        &mut self,
         membership: &Membership,
         current: &NodeConfig,
         platform: &Platform,
+        pem: String,
     ) -> Result<bool> {
         let action = "start the kubelet";
         let (config, desired) = (&self.node.config, &membership.desired);
@@ -362,9 +379,10 @@ impl Runtime {
         // A kubelet registers only when it starts, and its Node may be missing after a restore or another join.
         let registration = (
             desired.trust.restored_at_ms,
+            desired.last_restore,
             membership.token_id.as_deref().unwrap_or_default(),
         );
-        let inputs = format!("{text}{kubeconfig}{ca}{}{registration:?}", self.kubelet_pem);
+        let inputs = format!("{text}{kubeconfig}{ca}{pem}{registration:?}");
         let mut spec = self.spec(ProcessName::Kubelet, current, args, &inputs);
         // Not in the digest: the leader changes the taints of a registered Node.
         if !desired.taints.is_empty() {
@@ -379,6 +397,7 @@ impl Runtime {
             "/healthz",
         );
         let healthy = self.ensure(spec).await? && probe.run(IDLE_INTERVAL).await.is_ready();
+        self.kubelet_keys = certified.then(|| (ca.clone(), pem));
         Ok(self.diagnose(ProcessName::Kubelet, healthy)? && certified)
     }
 
@@ -491,6 +510,16 @@ fn switches(active: Option<&NodeConfig>, wanted: &NodeConfig, turn: bool) -> boo
     active.is_none_or(|active| turn && active != wanted)
 }
 
+/// A stopped kubelet starts with the stored keys. Those of an adopted one are unknown at first.
+fn runs_with_other_keys(
+    running: bool,
+    given: Option<&(String, String)>,
+    ca: &str,
+    pem: &str,
+) -> bool {
+    running && given.is_none_or(|given| given.0 != ca || given.1 != pem)
+}
+
 fn restart_delay(quick_exits: u32) -> Duration {
     Duration::from_millis(250) * ((1_u32 << quick_exits.min(6)) - 1)
 }
@@ -510,6 +539,16 @@ mod tests {
         assert!(!switches(Some(&old), &new, false));
         assert!(switches(Some(&old), &new, true));
         assert!(!switches(Some(&new), &new, true));
+    }
+
+    #[test]
+    fn only_a_running_kubelet_with_other_keys_delays_a_rotation() {
+        let given = ("ca".to_owned(), "pem".to_owned());
+        assert!(!runs_with_other_keys(true, Some(&given), "ca", "pem"));
+        assert!(runs_with_other_keys(true, Some(&given), "new", "pem"));
+        assert!(runs_with_other_keys(true, Some(&given), "ca", "new"));
+        assert!(runs_with_other_keys(true, None, "ca", "pem"));
+        assert!(!runs_with_other_keys(false, Some(&given), "new", "new"));
     }
 
     #[test]

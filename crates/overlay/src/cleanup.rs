@@ -7,9 +7,9 @@ use crate::netlink::Netlink;
 use crate::undo::Undo;
 use crate::{CHANGING, Options, firewall, host_services, iptables, sysctls, tools};
 
-/// Undoes everything, including kube-proxy's and portmap's rules, and returns what remains. The Pods must have stopped, and the
-/// data directory must still exist.
-pub async fn remove(options: &Options) -> Vec<String> {
+/// Undoes everything, and returns what remains. Without `ran_pods`, any kube-proxy belongs to another kubelet and keeps its rules.
+/// The Pods must have stopped, and the data directory must still exist.
+pub async fn remove(options: &Options, ran_pods: bool) -> Vec<String> {
     let _changing = CHANGING.lock().await;
     let undo = match Undo::load(options) {
         Ok(Some(undo)) => undo,
@@ -33,12 +33,15 @@ pub async fn remove(options: &Options) -> Vec<String> {
         "the CNI configuration",
         tools::remove_file(&options.cni_file()).map(drop),
     );
-    note("network devices", tools::blocking(remove_devices).await);
+    note(
+        "network devices",
+        tools::blocking(move || remove_devices(ran_pods)).await,
+    );
     for (name, value) in &undo.sysctls {
         note("a sysctl", sysctls::set(name, value));
     }
-    note("iptables rules", iptables::remove().await);
-    note("nftables rules", remove_tables().await);
+    note("iptables rules", iptables::remove(ran_pods).await);
+    note("nftables rules", remove_tables(ran_pods).await);
     note(
         "a setting of NetworkManager",
         host_services::set_unmanaged(options, false).await,
@@ -57,29 +60,35 @@ pub async fn remove(options: &Options) -> Vec<String> {
     remaining
 }
 
-fn remove_devices() -> io::Result<()> {
+fn remove_devices(ran_pods: bool) -> io::Result<()> {
     let mut netlink = Netlink::open()?;
     for link in netlink.links()? {
-        if [VXLAN, BRIDGE, "kube-ipvs0"].contains(&link.name.as_str()) {
+        if [VXLAN, BRIDGE].contains(&link.name.as_str()) || (ran_pods && link.name == "kube-ipvs0")
+        {
             netlink.delete_link(link.index)?;
         }
     }
     Ok(())
 }
 
-async fn remove_tables() -> io::Result<()> {
+async fn remove_tables(ran_pods: bool) -> io::Result<()> {
     // Declaring a table first makes its deletion succeed if it is missing.
-    let script = [
+    let deletions = [
         ("inet", firewall::TABLE),
         ("ip", "kube-proxy"),
         ("ip6", "kube-proxy"),
     ]
-    .map(|(family, name)| format!("table {family} {name}\ndelete table {family} {name}\n"))
-    .concat();
+    .map(|(family, name)| format!("table {family} {name}\ndelete table {family} {name}\n"));
+    let script = if ran_pods {
+        deletions.concat()
+    } else {
+        deletions[0].clone()
+    };
     tools::run("nft", "-f -", &script).await?;
-    if tools::run("nft", "list chains", "")
-        .await?
-        .contains("chain KUBE-")
+    if ran_pods
+        && tools::run("nft", "list chains", "")
+            .await?
+            .contains("chain KUBE-")
     {
         return Err(io::Error::other(
             "removing kube-proxy's chains needs iptables or a reboot",

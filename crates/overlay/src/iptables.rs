@@ -50,8 +50,9 @@ fn missing_rules(listed: &str) -> Vec<String> {
     rules
 }
 
-/// Removes the rules of khactl, kube-proxy, the kubelet and portmap. kube-proxy may have chosen another backend than the host.
-pub(crate) async fn remove() -> io::Result<()> {
+/// Removes the rules of khactl and, with `ran_pods`, of kube-proxy, the kubelet and portmap.
+/// kube-proxy may have chosen another backend than the host.
+pub(crate) async fn remove(ran_pods: bool) -> io::Result<()> {
     let mut result = Ok(());
     for binary in [
         "iptables",
@@ -64,7 +65,7 @@ pub(crate) async fn remove() -> io::Result<()> {
         let saved = tools::run(&format!("{binary}-save"), "", "")
             .await
             .unwrap_or_default();
-        let script = removal(&saved);
+        let script = removal(&saved, ran_pods);
         if !script.is_empty() {
             let restored =
                 tools::run(&format!("{binary}-restore"), "--wait --noflush", &script).await;
@@ -75,14 +76,16 @@ pub(crate) async fn remove() -> io::Result<()> {
 }
 
 /// The input for `iptables-restore --noflush`. It names only what it deletes, so concurrent changes are kept.
-fn removal(saved: &str) -> String {
+fn removal(saved: &str, ran_pods: bool) -> String {
     // Other container runtimes use the same chains for their port mappings.
     let shared = saved.lines().any(|line| {
         line.starts_with("-A CNI-HOSTPORT-DNAT ") && !line.contains(r#"name: \"khactl\""#)
     });
     let is_ours = |chain: &str| {
-        chain.starts_with("KUBE-")
-            || (!shared && (chain.starts_with("CNI-HOSTPORT-") || chain.starts_with("CNI-DN-")))
+        ran_pods
+            && (chain.starts_with("KUBE-")
+                || (!shared
+                    && (chain.starts_with("CNI-HOSTPORT-") || chain.starts_with("CNI-DN-"))))
     };
     let mut script: Vec<String> = Vec::new();
     let (mut table, mut commands, mut deletions) = ("", Vec::<String>::new(), Vec::<String>::new());
@@ -131,13 +134,17 @@ mod tests {
              -A FORWARD -j DOCKER\n-A FORWARD -j KUBE-A\n-A FORWARD {MARK} -j ACCEPT\n-A KUBE-A -j KUBE-B\nCOMMIT\n"
         );
         assert_eq!(
-            removal(&saved),
+            removal(&saved, true),
             format!(
                 "*filter\n:KUBE-A - [0:0]\n-D FORWARD -j KUBE-A\n-D FORWARD {MARK} -j ACCEPT\n-X KUBE-A\nCOMMIT\n"
             )
         );
+        assert_eq!(
+            removal(&saved, false),
+            format!("*filter\n-D FORWARD {MARK} -j ACCEPT\nCOMMIT\n")
+        );
         let mapping = "*nat\n:CNI-DN-1 - [0:0]\n-A CNI-HOSTPORT-DNAT -m comment --comment \"dnat name: \\\"khactl\\\"\" -j CNI-DN-1\nCOMMIT\n";
-        assert!(removal(mapping).contains("-X CNI-DN-1"));
-        assert_eq!(removal(&mapping.replace("khactl", "podman")), "");
+        assert!(removal(mapping, true).contains("-X CNI-DN-1"));
+        assert_eq!(removal(&mapping.replace("khactl", "podman"), true), "");
     }
 }

@@ -265,7 +265,7 @@ fn traffic_of_both_families_survives_repairs_and_a_reset_undoes_everything() {
 
         one.sh("ip link del veth0; nft add table ip kube-proxy");
         assert_eq!(
-            one.enter(|| block_on(khactl_overlay::remove(&options(&directory)))),
+            one.enter(|| block_on(khactl_overlay::remove(&options(&directory), true))),
             Vec::<String>::new()
         );
         assert_eq!(one.sh(settings), original);
@@ -378,6 +378,6 @@ fn preflight_names_conflicts_and_a_reset_leaves_another_kubelets_rules() {
         check(&foreign),
         [codes::OVERLAY_RANGE_OVERLAPS, codes::OVERLAY_PORT_TAKEN]
     );
-    foreign.enter(|| block_on(khactl_overlay::remove(&options(&directory))));
+    foreign.enter(|| block_on(khactl_overlay::remove(&options(&directory), true)));
     assert!(foreign.sh("nft list tables").contains("kube-proxy"));
 }

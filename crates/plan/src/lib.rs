@@ -40,7 +40,7 @@ pub use host::probing::{ProbeKind, Probing};
 pub use host::registry::components;
 pub use leader::plan_cluster;
 pub use spec::change::{
-    ChangeRefusal, SpecChange, changes_arguments, encryption_differs, refuse_two_leaders,
-    refuse_weights_of_unknown_hosts, restarted_components, spec_changes, storage_flag_changed,
-    with_arguments_of,
+    ChangeRefusal, SpecChange, allow_node_changes, changes_arguments, encryption_differs,
+    refuse_two_leaders, refuse_weights_of_unknown_hosts, restarted_components, spec_changes,
+    storage_flag_changed, with_arguments_of,
 };

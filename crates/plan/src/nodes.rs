@@ -34,6 +34,22 @@ fn has_builtin_network(spec: &ClusterSpec) -> bool {
     nodes.is_some_and(|nodes| nodes.network == PodNetwork::Builtin)
 }
 
+pub fn adds_builtin_network(present: &ClusterSpec, next: &ClusterSpec) -> bool {
+    !has_builtin_network(present) && has_builtin_network(next)
+}
+
+/// Whether a change of the spec drains and updates the nodes.
+pub fn causes_rollout(present: &ClusterSpec, next: &ClusterSpec) -> bool {
+    let both = present.nodes.as_ref().zip(next.nodes.as_ref());
+    both.is_some_and(|(old, new)| config(present, &old.bundle).id != config(next, &new.bundle).id)
+}
+
+/// Whether the leader deletes a Node, given the key in its annotation. A former member's Node without one is another kubelet's.
+pub fn deletes_object(state: &ClusterState, name: &str, key_pin: &str) -> bool {
+    state.nodes.removed.contains(name)
+        && (!key_pin.is_empty() || !state.nodes.removed_members.contains(name))
+}
+
 /// Whether a member's node agent has anything to run.
 pub fn member_needs_record(spec: &ClusterSpec, host: &Host) -> bool {
     host.role == Role::ControlPlane
@@ -114,8 +130,16 @@ pub fn rotation_blocker(state: &ClusterState, facts: &NodeFacts, now_ms: u64) ->
     let records = state.nodes.records.iter();
     let behind = records.filter(|(name, node)| !node.stopping && is_behind(name));
     let (name, _) = behind.min_by_key(|(name, _)| facts.report(name, now_ms).is_some())?;
-    Some(if facts.report(name, now_ms).is_some() {
-        format!("node {name} is updating its CAs and certificates")
+    Some(if let Some(report) = facts.report(name, now_ms) {
+        // Only the code: this text may enter the journal, and a problem's text may keep changing.
+        let problem = report
+            .problems
+            .first()
+            .map(|problem| format!(", and reports {} (see `khactl status`)", problem.code));
+        format!(
+            "node {name} is updating its CAs and certificates{}",
+            problem.unwrap_or_default()
+        )
     } else {
         format!(
             "node {name} is not reporting; start khanode there, or run `khactl remove {name}` if the host is permanently lost"

@@ -233,7 +233,11 @@ impl Contents {
             if nodes.is_empty() {
                 serde_json::to_vec(&self.state.tokens)
             } else {
-                serde_json::to_vec(&(&self.state.tokens, nodes))
+                serde_json::to_vec(&(
+                    &self.state.tokens,
+                    nodes,
+                    self.state.restorable_maintenance(),
+                ))
             },
             serde_json::to_vec(&(&keys, spec.as_ref().map(|spec| &spec.control_plane.bundle))),
         ];

@@ -65,3 +65,56 @@ pub(crate) async fn reset(config: &Config, cluster_id: &str) -> Result<(), Agent
     }
     Ok(())
 }
+
+/// Keeps a node from becoming a member, unless it has the `allowed` cluster id and name. Hosts need not run khanode.
+pub(crate) async fn refuse_node(
+    context: &str,
+    config: &Config,
+    allowed: Option<(&str, &str)>,
+) -> Result<(), AgentError> {
+    let mut khanode = client(config);
+    let node = Box::pin(describe(&mut khanode, false))
+        .await
+        .unwrap_or_default();
+    refuse_joined(context, &node, allowed)
+}
+
+pub(crate) fn refuse_joined(
+    context: &str,
+    node: &v1::DescribeNodeResponse,
+    allowed: Option<(&str, &str)>,
+) -> Result<(), AgentError> {
+    if node.cluster_id.is_empty() || allowed == Some((node.cluster_id.as_str(), node.name.as_str()))
+    {
+        return Ok(());
+    }
+    Err(AgentError::new(
+        codes::NODE_HOST_JOINED,
+        context,
+        format!(
+            "this host is the node {} of cluster {}",
+            node.name, node.cluster_id
+        ),
+        "remove it from that cluster, then run `khactl reset` here; on a control-plane host, stop khanode and run \
+         `khanode reset --force` instead",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_becomes_a_member_only_as_itself() {
+        assert!(refuse_joined("", &v1::DescribeNodeResponse::default(), None).is_ok());
+        let node = v1::DescribeNodeResponse {
+            cluster_id: "a".into(),
+            name: "n1".into(),
+            ..Default::default()
+        };
+        assert!(refuse_joined("", &node, Some(("a", "n1"))).is_ok());
+        for allowed in [None, Some(("b", "n1")), Some(("a", "cp1"))] {
+            assert!(refuse_joined("", &node, allowed).is_err(), "{allowed:?}");
+        }
+    }
+}

@@ -2,15 +2,17 @@
 
 use khactl_errors::codes;
 use khactl_host::bundle::DigestCache;
+use khactl_kube::managed_node::ManagedNode;
 use khactl_model::command::Command;
 use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::spec::{BalanceMethod, ClusterSpec, SecuritySpec, ValidSpec};
 use khactl_model::state::ClusterState;
+use khactl_plan::nodes::{adds_builtin_network, causes_rollout};
 use khactl_plan::spec::addresses::vip_notes;
 use khactl_plan::spec::features::spec_requirement;
 use khactl_plan::{
-    SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_unknown_hosts,
-    spec_changes,
+    SpecChange, allow_node_changes, changes_arguments, refuse_two_leaders,
+    refuse_weights_of_unknown_hosts, spec_changes,
 };
 use khactl_proto::v1;
 use khactl_proto::v1::apply_config_request::Mode;
@@ -18,6 +20,7 @@ use khactl_proto::v1::apply_config_request::Mode;
 use crate::backup::contents;
 use crate::bundle;
 use crate::error::AgentError;
+use crate::pki::api_client::api;
 use crate::preflight::{
     flags, health_check, parse_spec, rollout, spec_error, spec_files, spec_warnings, vip_change,
 };
@@ -94,6 +97,9 @@ pub(crate) async fn apply(
     let rehearsal_note = keep_rehearsal(&member.cluster.record, &state, &mut next);
     let mut changes = spec_changes(&present, &next);
     refuse_weights_of_unknown_hosts(&mut changes, |host| state.hosts.contains_key(host));
+    if state.nodes.records.is_empty() && state.nodes.next_bundle.is_none() {
+        allow_node_changes(&mut changes);
+    }
     let mode = request.mode();
     let restarts = changes_arguments(&changes);
     let mut notes = notes(&state, &next, restarts);
@@ -139,6 +145,7 @@ pub(crate) async fn apply(
                 bundle::nodes::check_spec(&upgraded).await?;
             }
         }
+        refuse_second_network(member, &present, &next).await?;
         health_check::validate_change(CONTEXT, &member.cluster, &state, &present, &next).await?;
         if restarts {
             notes.extend(rollout::check(CONTEXT, member, &state, &next).await?);
@@ -178,6 +185,36 @@ pub(crate) async fn apply(
         notes,
         changes: changes.into_iter().map(to_proto).collect(),
     })
+}
+
+/// The network can be chosen only while there are no records, so every existing Node uses another one.
+async fn refuse_second_network(
+    member: &Member,
+    present: &ValidSpec,
+    next: &ValidSpec,
+) -> Result<(), AgentError> {
+    if !adds_builtin_network(present, next) {
+        return Ok(());
+    }
+    let api = api(member).await?;
+    let nodes = ManagedNode::list(&api).await.map_err(|_| {
+        crate::nodes::unavailable(
+            CONTEXT,
+            "the Kubernetes API does not list the existing Nodes",
+        )
+    })?;
+    let Some(node) = nodes.first() else {
+        return Ok(());
+    };
+    Err(AgentError::new(
+        codes::NODE_SERVICE_OTHER_NETWORK,
+        CONTEXT,
+        format!(
+            "the built-in network would not reach the existing Nodes, such as {}",
+            node.name()
+        ),
+        "set spec.nodes.network to `none`, or drain and delete those Nodes first; nothing was changed",
+    ))
 }
 
 /// Removes from `next` what a rehearsal copy must not have, and returns a note if there was any.
@@ -285,7 +322,7 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
         let which = if next.nodes.is_some() { "nodes joined by kubeadm" } else { "nodes" };
         format!("{which} read spec.addons.kubelet only when they join; on existing ones run `kubeadm upgrade node phase kubelet-config` and restart the kubelet")
     });
-    let drained = (has_nodes && (reconfigured || node_bundle(present) != node_bundle(next))).then(|| {
+    let drained = causes_rollout(present, next).then(|| {
         "the nodes that khactl runs are drained and updated in turn; `khactl status` shows the progress".to_owned()
     });
     let dropped = dropped.map(|found| format!("{} ({})", found.text, found.code));

@@ -11,7 +11,7 @@
 use khactl_errors::codes;
 use khactl_model::command::{Command, CreateCluster, INIT_ON_RECORD, OperationKind};
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
-use khactl_model::state::{ClusterState, OperationState, RecordCommand};
+use khactl_model::state::{ClusterState, OperationState, RecordCommand, TurnCommand};
 use khactl_plan::operation::API_AT_VIP;
 use khactl_proto::v1;
 use khactl_raft::Peer;
@@ -92,6 +92,7 @@ pub(crate) async fn run(
     if member.is_none() {
         spec_files::refuse_faults(CONTEXT, &agent.config, None, &spec)?;
         spec_files::refuse_overrides(CONTEXT, &agent.config, None, &spec)?;
+        crate::nodes::local::refuse_node(CONTEXT, &agent.config, None).await?;
         check_host(agent, &spec, &request.file, CONTEXT).await?;
         crate::bundle::nodes::check_spec(&spec).await?;
         if import.is_none() {
@@ -293,6 +294,8 @@ pub(super) async fn create_cluster(
     let mut nodes: Vec<_> = std::mem::take(&mut seed.nodes).into_iter().collect();
     // This host may be a former node.
     nodes.retain(|(name, node)| *name != host_name && node.address != address);
+    let mut maintenance = std::mem::take(&mut seed.maintenance);
+    maintenance.retain(|marked| nodes.iter().any(|(name, _)| name == marked));
     let sets = std::mem::take(&mut seed.manifests);
     let mut params = seed.params.clone();
     params.retain(|_, value| !value.is_empty());
@@ -356,6 +359,10 @@ pub(super) async fn create_cluster(
                 .cluster
                 .propose(actor, RecordCommand::Restore { records }.into())
                 .await?;
+        }
+        for name in maintenance {
+            let mark = TurnCommand::SetMaintenance { name, active: true };
+            member.cluster.propose(actor, mark.into()).await?;
         }
         if let Some(origin) = bootstrap.origin {
             member

@@ -69,6 +69,7 @@ pub(crate) async fn run(
         progress.finish("check").await;
         member
     } else {
+        crate::nodes::local::refuse_node(CONTEXT, &agent.config, None).await?;
         preflight::refuse_blocking(agent, None, "", CONTEXT).await?;
         progress.finish("check").await;
         enrol(agent, request, &token, &progress).await?

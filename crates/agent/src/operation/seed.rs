@@ -34,6 +34,8 @@ pub(super) struct Seed {
     pub origin: Option<Origin>,
     pub tokens: Vec<AddToken>,
     pub nodes: BTreeMap<String, NodeRecord>,
+    /// The nodes in maintenance.
+    pub maintenance: Vec<String>,
     pub manifests: BTreeMap<String, ManifestSet>,
 }
 
@@ -50,6 +52,7 @@ impl Seed {
             origin: None,
             tokens: Vec::new(),
             nodes: BTreeMap::new(),
+            maintenance: Vec::new(),
             manifests: BTreeMap::new(),
         })
     }

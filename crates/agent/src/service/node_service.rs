@@ -2,7 +2,9 @@
 
 mod admission;
 mod at_vip;
+mod downloads;
 
+use futures::StreamExt;
 use khactl_errors::codes;
 use khactl_model::nodes::NodeReport;
 use khactl_model::spec::ValidSpec;
@@ -31,7 +33,7 @@ use crate::time;
 const CONTEXT: &str = "serve a node";
 /// A request holds a report or a certificate request.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// Each call that signs first reads through the quorum, and some need no certificate.
+/// Each call that signs first reads through the quorum.
 const SIGNING_CALLS_MAX: usize = 16;
 const OPEN_FILES: u64 = 32_768;
 
@@ -49,6 +51,8 @@ pub(crate) fn start(
         hub,
         spec: Mutex::default(),
         signing: Semaphore::new(SIGNING_CALLS_MAX),
+        anonymous: Semaphore::new(SIGNING_CALLS_MAX),
+        downloads: downloads::Downloads::default(),
     });
     let guarded = InterceptedService::new(
         server.max_decoding_message_size(REQUEST_BYTES_MAX),
@@ -116,7 +120,7 @@ fn require_record(member: &Member, name: &str, key_pin: &str) -> Result<(), Agen
             codes::NODE_SERVICE_UNKNOWN_NODE,
             CONTEXT,
             "the cluster has no node with this name and key",
-            "run `khactl join` on the node with a new token, or `khactl reset` if it was removed",
+            "run `khactl join` on the node with a new token, or `khactl reset --force` if it was removed",
         )
     })
 }
@@ -126,6 +130,9 @@ pub(crate) struct Service {
     hub: Arc<Hub>,
     spec: Mutex<CurrentSpec>,
     signing: Semaphore,
+    /// Separate, so that callers without a certificate cannot delay the others.
+    anonymous: Semaphore,
+    downloads: downloads::Downloads,
 }
 
 impl Service {
@@ -134,6 +141,13 @@ impl Service {
         current
             .active(&self.member.cluster.state())
             .ok_or_else(|| issue::missing_from_state("spec"))
+    }
+
+    fn require_enabled(&self) -> Result<(), AgentError> {
+        if self.spec()?.nodes.is_none() {
+            return Err(nodes::disabled(CONTEXT));
+        }
+        Ok(())
     }
 
     fn store_report(&self, name: &str, json: &[u8]) -> Result<(), Status> {
@@ -156,7 +170,8 @@ impl NodeService for Service {
         &self,
         request: Request<v1::EnrolNodeRequest>,
     ) -> Result<Response<v1::NodeIdentity>, Status> {
-        let _permit = self.signing.acquire().await;
+        self.require_enabled()?;
+        let _permit = self.anonymous.acquire().await;
         self.member.cluster.barrier().await?;
         let spec = self.spec()?;
         Ok(Response::new(
@@ -169,7 +184,8 @@ impl NodeService for Service {
         request: Request<v1::RenewNodeRequest>,
     ) -> Result<Response<v1::NodeIdentity>, Status> {
         let v1::RenewNodeRequest { name, csr_pem } = request.into_inner();
-        let _permit = self.signing.acquire().await;
+        self.require_enabled()?;
+        let _permit = self.anonymous.acquire().await;
         let key_pin = issue::key_pin(&csr_pem)?;
         self.member.cluster.barrier().await?;
         require_record(&self.member, &name, &key_pin)?;
@@ -246,9 +262,19 @@ impl NodeService for Service {
         &self,
         request: Request<v1::PullProgramRequest>,
     ) -> Result<Response<NodeChunks>, Status> {
-        require_node(&self.member, &request)?;
-        pull_for_node(&self.member, request.into_inner())
-            .await
-            .map(Response::new)
+        let (name, key_pin) = require_node(&self.member, &request)?;
+        let permit = self
+            .downloads
+            .begin(&name)
+            .ok_or_else(|| nodes::unavailable(CONTEXT, "too many downloads are in progress"))?;
+        let chunks = pull_for_node(&self.member, request.into_inner()).await?;
+        let member = Arc::clone(&self.member);
+        // The stream owns the permit, and fails once its node is removed.
+        let checked = chunks.map(move |chunk| {
+            require_record(&member, &permit, &key_pin)
+                .map_err(Status::from)
+                .and(chunk)
+        });
+        Ok(Response::new(checked.boxed()))
     }
 }

@@ -16,7 +16,8 @@ sections! {
             "The host has another kubelet or containerd, or the files of another kubelet. khactl never changes them.",
             "Stop and disable them. On a kubeadm node, drain it and run `kubeadm reset`.";
         NODE_HOST_JOINED = "KHA4205",
-            "The host is a node of another cluster or under another name, its state is unreadable, or its reset is incomplete.",
+            "The host is a node of another cluster or under another name, it is a node and was to become a member, \
+             its state is unreadable, or its reset is incomplete.",
             "Run `khactl reset` on the host, then join it again.";
         NODE_HOST_ACTION_FAILED = "KHA4206",
             "khanode could not write a file, run a command, or use what a member sent. It retries its own work.",

@@ -9,12 +9,16 @@ sections! {
         NODE_SERVICE_UNKNOWN_NODE = "KHA4101",
             "The cluster has no node with this name and key. The node was removed, or the cluster was restored from a backup that \
              is older than the node.",
-            "Run `khactl join` on the node with a new token, or `khactl reset` if it was removed.";
+            "Run `khactl join` on the node with a new token, or `khactl reset --force` if it was removed.";
         NODE_SERVICE_UNAVAILABLE = "KHA4102",
-            "The member cannot serve nodes yet: there is no leader, it lacks the node bundle, or the Kubernetes API does not answer.",
+            "The member cannot serve nodes yet: there is no leader, it lacks the node bundle, it serves too many downloads, \
+             or the Kubernetes API does not answer.",
             "Check `khactl status` on a member, then try again. Nodes that have joined keep running.";
         NODE_SERVICE_NO_LOCAL_AGENT = "KHA4103",
             "A member needs its node agent, but khanode does not answer on that host.",
             "Run `systemctl enable --now khanode` there, and see `journalctl -u khanode -e`.";
+        NODE_SERVICE_OTHER_NETWORK = "KHA4104",
+            "The built-in network was not enabled, because it would not reach the Nodes that the cluster already has.",
+            "Set `spec.nodes.network: none` to keep their network plug-in, or drain and delete those Nodes first.";
     }
 }

@@ -41,6 +41,8 @@ pub struct Desired {
     pub reboot_from: Option<String>,
     /// The node is being removed, and stops its kubelet and containers until it is reset.
     pub stop: bool,
+    /// Changes when etcd is restored in place, which restarts the kubelet.
+    pub last_restore: Option<u64>,
 }
 
 /// How a node finds and recognizes its cluster.

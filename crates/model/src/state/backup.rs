@@ -195,6 +195,7 @@ impl ClusterState {
             }
             (RestoreStep::Commit, Some(_), _) if switched && !self.restore_needs_rollback() => {
                 self.backups.before_restore = None;
+                self.nodes.note_restore(id);
                 self.secrets.remove(READ_KEYS);
                 if let Some(mut keys) = self.secrets.remove(PENDING_READ_KEYS) {
                     READ_KEYS.clone_into(&mut keys.name);

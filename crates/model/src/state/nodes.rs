@@ -21,17 +21,35 @@ pub struct Nodes {
     pub records: BTreeMap<String, NodeRecord>,
     /// Removed hosts whose Node objects the leader has yet to delete.
     pub removed: BTreeSet<String>,
+    /// Those of `removed` that were members, where khactl may have run only the network.
+    pub removed_members: BTreeSet<String>,
     /// The members and nodes in maintenance, and since when, in milliseconds since the Unix epoch.
     pub maintenance: BTreeMap<String, i64>,
     /// Each host's last turn; see [`ClusterState::node_turn`].
     pub turns: BTreeMap<String, NodeTurn>,
     /// The directory that becomes `spec.nodes.bundle` when the control plane's upgrade is complete.
     pub next_bundle: Option<String>,
+    /// The operation that last restored etcd in place while there were records.
+    pub last_restore: Option<u64>,
 }
 
 impl Nodes {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Without records nothing changes, so the state stays the same as on agents of an earlier feature level.
+    pub(super) fn note_restore(&mut self, operation: u64) {
+        if !self.records.is_empty() {
+            self.last_restore = Some(operation);
+        }
+    }
+
+    pub(super) fn forget_member(&mut self, name: &str) {
+        if self.records.contains_key(name) {
+            self.removed_members.insert(name.to_owned());
+        }
+        self.forget(name);
     }
 
     /// Also ends the host's turn, so that a removed host blocks no operation.

@@ -92,7 +92,7 @@ impl ClusterState {
             return;
         };
         self.arguments.forget(host.id);
-        self.nodes.forget(name);
+        self.nodes.forget_member(name);
         self.note_irreversible_step();
         if let Some(upgrade) = &mut self.upgrades.current {
             upgrade.hosts.remove(&host.id);

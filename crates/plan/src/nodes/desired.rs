@@ -74,6 +74,7 @@ impl Common {
                     .map(|host| SocketAddr::new(host.address, port))
                     .collect(),
             }),
+            last_restore: state.nodes.last_restore,
             ..Desired::default()
         };
         Self {

@@ -240,3 +240,37 @@ fn a_rotation_waits_for_every_node_and_names_a_silent_one_first() {
     assert!(report("n2", 1, 1).unwrap().contains("cp1 is updating"));
     assert_eq!(report("cp1", 1, 1), None);
 }
+
+#[test]
+fn a_restore_in_place_reaches_the_nodes() {
+    let (spec, mut state) = (spec("", ""), cluster());
+    let own = assignment(&spec, &state, "n1");
+    let before = Common::new(&spec, &state, None).id(&own);
+    state.nodes.last_restore = Some(7);
+    let common = Common::new(&spec, &state, None);
+    assert_ne!(common.id(&own), before);
+    assert_eq!(common.desired(&own).last_restore, Some(7));
+}
+
+#[test]
+fn a_new_network_and_a_new_image_repository_are_noticed() {
+    let (plain, labelled) = (spec("", ""), spec("labels: {a: b}", ""));
+    assert!(adds_builtin_network(&spec("network: none", ""), &plain));
+    assert!(!adds_builtin_network(&plain, &labelled));
+    assert!(causes_rollout(
+        &plain,
+        &spec("", "addons: {imageRepository: mirror.test/k8s}")
+    ));
+    assert!(!causes_rollout(&plain, &labelled));
+}
+
+#[test]
+fn a_removed_member_keeps_the_node_of_another_kubelet() {
+    let mut state = ClusterState::default();
+    state.nodes.removed = ["cp2".into(), "n1".into()].into();
+    state.nodes.removed_members.insert("cp2".into());
+    assert!(!deletes_object(&state, "cp2", ""));
+    assert!(deletes_object(&state, "cp2", "key"));
+    assert!(deletes_object(&state, "n1", ""));
+    assert!(!deletes_object(&state, "n2", "key"));
+}

@@ -64,6 +64,15 @@ pub fn changes_arguments(changes: &[SpecChange]) -> bool {
         .any(|change| ARGUMENTS.iter().any(|path| change.path.starts_with(path)))
 }
 
+/// Allows every change of `spec.nodes`, for a cluster in which no host depends on it.
+pub fn allow_node_changes(changes: &mut [SpecChange]) {
+    for change in changes {
+        if change.path.starts_with("spec.nodes.") {
+            change.refusal = refusal(&change.path);
+        }
+    }
+}
+
 /// Refuses new weights for unknown hosts. The existing weight of a removed host may stay.
 pub fn refuse_weights_of_unknown_hosts(changes: &mut [SpecChange], is_host: impl Fn(&str) -> bool) {
     for change in changes {

@@ -167,6 +167,12 @@ async fn create(
     let tools = Prepared::check(agent, &spec, &verified.data).await?;
     refuse_if_reachable(&backup.state, own_address, rehearsal).await?;
     if agent.member().is_none() {
+        let own = (
+            manifest.description.cluster_id.as_str(),
+            agent.config.host_name.as_str(),
+        );
+        let allowed = khactl_plan::nodes::members_run_kubelets(&spec).then_some(own);
+        crate::nodes::local::refuse_node(CONTEXT, &agent.config, allowed).await?;
         init::check_host(agent, &spec, file, CONTEXT).await?;
     }
     let files = backup.files_for(&spec);
@@ -226,9 +232,14 @@ fn consequences(verified: &Verified, spec: &ValidSpec, rehearsal: bool) -> Strin
     } else {
         targets.join(", ")
     };
+    let nodes = if spec.nodes.is_some() {
+        " Each of the backup's nodes that reaches this host will run the backup's Pods, and refuse the former hosts from then on."
+    } else {
+        ""
+    };
     format!(
         "this host would become the only host of {restored}. Its former hosts ({}) must be permanently shut down. The restored \
-         cluster will write to and prune its backup targets ({targets}). To test a backup of a cluster that is still in use, add \
+         cluster will write to and prune its backup targets ({targets}).{nodes} To test a backup of a cluster that is still in use, add \
          `--rehearsal`",
         hosts.join(", ")
     )
@@ -418,6 +429,7 @@ fn seed(
         }),
         tokens: tokens.collect(),
         nodes: state.restorable_nodes(),
+        maintenance: state.restorable_maintenance(),
         manifests: state.manifests.sets.clone(),
     };
     let dropped = [READ_KEYS, PENDING_READ_KEYS, rehearsal::MARKER];

@@ -276,8 +276,23 @@ async fn warn_of_newer_nodes(
             .await
             .ok()
     };
-    let mut newer = live.await.unwrap_or_default();
-    newer.retain(|name| !restored.contains(name));
+    let live = live.await;
+    if let Some(live) = live.as_ref().filter(|_| spec.nodes.is_some()) {
+        let removed = restored.iter().filter(|name| !live.contains(name));
+        let removed: Vec<_> = removed.take(NODES_NAMED).map(String::as_str).collect();
+        if !removed.is_empty() {
+            let text = format!(
+                "Nodes that were removed since the backup return, such as {}; run `kubectl delete node` for each afterwards",
+                removed.join(", ")
+            );
+            progress.warn("prepare", &text).await;
+        }
+    }
+    let mut newer = live.unwrap_or_default();
+    // khanode restarts its own kubelet.
+    newer.retain(|name| {
+        !restored.contains(name) && !khactl_plan::nodes::has_kubelet(spec, &cluster.state(), name)
+    });
     let count = newer.len();
     newer.truncate(NODES_NAMED);
     if count > 0 {

@@ -62,6 +62,12 @@ async fn attach(
     });
     let mut khanode = local::client(&cluster.config);
     let node = local::describe(&mut khanode, true).await.map_err(failed)?;
+    // A record for an agent that then refuses to attach would block CA rotations.
+    local::refuse_joined(
+        CONTEXT,
+        &node,
+        Some((cluster.record.cluster_id.as_str(), host.name.as_str())),
+    )?;
     let is_recorded = cluster
         .state()
         .node_with_key(&host.name, &node.key_pin)

@@ -5,7 +5,9 @@ use khactl_kube::{Api, ApiError};
 use khactl_model::nodes::NodeObject;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, RecordCommand};
-use khactl_plan::nodes::{has_kubelet, labels, needs_fresh_objects, pod_range_changes, taints};
+use khactl_plan::nodes::{
+    deletes_object, has_kubelet, labels, needs_fresh_objects, pod_range_changes, taints,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -95,7 +97,8 @@ async fn update_records(member: &Member, spec: &ClusterSpec, nodes: &[ManagedNod
     let state = member.cluster.state();
     let mut commands = pod_range_changes(spec, &state, &objects);
     for name in &state.nodes.removed {
-        if !objects.contains_key(name) {
+        let node = nodes.iter().find(|node| node.name() == name);
+        if !node.is_some_and(|node| deletes_object(&state, name, node.key_pin())) {
             commands.push(RecordCommand::ObjectDeleted { name: name.clone() });
         }
     }
@@ -119,7 +122,7 @@ async fn update_objects(
     let mut complete = true;
     for node in nodes {
         let (state, name) = (member.cluster.state(), node.name());
-        let outcome: Result<(), ApiError> = if state.nodes.removed.contains(name) {
+        let outcome: Result<(), ApiError> = if deletes_object(&state, name, node.key_pin()) {
             node.delete(api).await
         } else if has_kubelet(spec, &state, name) {
             let wanted = marks(spec, state.hosts.contains_key(name));

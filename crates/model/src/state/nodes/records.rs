@@ -52,7 +52,7 @@ pub enum RecordCommand {
     Stop { name: String },
     /// Deletes a node's record, which revokes its agent's certificate.
     Remove { name: String },
-    /// The Node object of a removed host is gone.
+    /// The Node object of a removed host is gone, or is another kubelet's.
     ObjectDeleted { name: String },
     /// Adds the records of a backup, except those whose name or address is taken.
     Restore {
@@ -100,6 +100,14 @@ impl ClusterState {
         records
     }
 
+    /// Those of [`Self::restorable_nodes`] that are in maintenance.
+    pub fn restorable_maintenance(&self) -> Vec<String> {
+        let names = self.restorable_nodes().into_keys();
+        names
+            .filter(|name| self.nodes.maintenance.contains_key(name))
+            .collect()
+    }
+
     pub(super) fn change_node_record(
         &mut self,
         command: &RecordCommand,
@@ -145,6 +153,7 @@ impl ClusterState {
             RecordCommand::Remove { name } => self.nodes.forget(name),
             RecordCommand::ObjectDeleted { name } => {
                 self.nodes.removed.remove(name);
+                self.nodes.removed_members.remove(name);
             }
             RecordCommand::Restore { records } => {
                 for (name, node) in records {
@@ -240,6 +249,7 @@ impl ClusterState {
         };
         self.nodes.records.insert(name.to_owned(), record);
         self.nodes.removed.remove(name);
+        self.nodes.removed_members.remove(name);
     }
 
     fn node_mut(&mut self, name: &str) -> Result<&mut NodeRecord, Refused> {

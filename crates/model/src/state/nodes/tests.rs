@@ -92,3 +92,18 @@ fn turns_are_limited_and_end_with_their_node() {
     apply(&mut state, begin("n2")).unwrap();
     assert!(state.node_turn("n2").is_some() && state.node_with_key("n1", "a").is_none());
 }
+
+#[test]
+fn a_restore_is_noted_only_in_a_cluster_with_nodes() {
+    for (mut state, noted) in [(ClusterState::default(), None), (two_nodes(), Some(7))] {
+        state.nodes.note_restore(7);
+        assert_eq!(state.nodes.last_restore, noted);
+    }
+}
+
+#[test]
+fn a_backup_carries_the_maintenance_of_nodes_only() {
+    let mut state = two_nodes();
+    state.nodes.maintenance = [("cp1".into(), 0), ("n2".into(), 0)].into();
+    assert_eq!(state.restorable_maintenance(), ["n2"]);
+}

@@ -58,7 +58,10 @@ fn running_pods_keep_their_kubelet_and_their_network() {
         ("nodes: {bundle: /n, network: none}", "spec.nodes.network"),
         (NO_KUBELET, "spec.nodes.controlPlane"),
     ] {
-        assert_eq!(refused(&spec_changes(&spec(TAINTED), &spec(after))), [path]);
+        let mut changes = spec_changes(&spec(TAINTED), &spec(after));
+        assert_eq!(refused(&changes), [path]);
+        allow_node_changes(&mut changes);
+        assert_eq!(refused(&changes), [""; 0]);
     }
 }
 
