@@ -107,7 +107,10 @@ pub(crate) async fn run(
 
 /// A sentence to append, about what happens to a member's Node object. `before` is the state before the removal.
 pub(super) fn node_object_note(before: &ClusterState, name: &str) -> String {
-    if before.nodes.records.contains_key(name) {
+    if before
+        .readable_spec()
+        .is_some_and(|spec| khactl_plan::nodes::has_kubelet(&spec, before, name))
+    {
         ". The leader deletes its Node object".to_owned()
     } else {
         format!(". If it has a Node object, that remains until `kubectl delete node {name}`")

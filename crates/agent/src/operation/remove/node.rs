@@ -60,7 +60,7 @@ pub(super) async fn run(
     let stopped = applied(cluster, CONTEXT, timeout, is_gone).await.is_ok();
     if !stopped {
         let text = format!(
-            "{name} has not confirmed that it stopped, so its containers may run until it is reset or powered off"
+            "{name} has not confirmed that it stopped, so its containers may run until you power it off or run `khactl reset --force` on it"
         );
         progress.warn("stop", &text).await;
     }
