@@ -104,8 +104,8 @@ impl Cluster {
                 seen.iter().any(|(_, reconnected)| *reconnected),
                 "no watch used {lost}"
             );
-            let last = seen.iter().map(|(at, _)| *at).max();
-            last.unwrap_or_default().saturating_sub(lost_at)
+            let newest = seen.iter().map(|(at, _)| *at).max();
+            newest.unwrap_or_default().saturating_sub(lost_at)
         })
     }
 

@@ -178,7 +178,7 @@ impl Node {
             }
             *known = problems;
             self.update_report(|report| {
-                report.problems = all.values().flatten().cloned().collect()
+                report.problems = all.values().flatten().cloned().collect();
             });
         });
     }

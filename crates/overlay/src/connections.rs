@@ -82,7 +82,7 @@ async fn reset(
             match tools::blocking(move || conntrack::delete(service, &lost, &ranges)).await {
                 Ok(found) => clients.extend(found.into_iter().map(|client| (client, boottime()))),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot read Pods' connections to a lost API server")
+                    tracing::warn!(%error, "cannot read Pods' connections to a lost API server");
                 }
             }
         }

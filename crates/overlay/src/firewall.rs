@@ -48,7 +48,7 @@ fn rules() -> io::Result<Vec<u8>> {
     let mut rules = Vec::new();
     // The header has the generation of the whole ruleset.
     Channel::netfilter()?.dump(&request, NFT_MSG_NEWRULE, |rule| {
-        rules.extend_from_slice(rule.get(4..).unwrap_or_default())
+        rules.extend_from_slice(rule.get(4..).unwrap_or_default());
     })?;
     Ok(rules)
 }

@@ -85,7 +85,7 @@ impl Backups for AdminService {
         let (member, target) = (self.member(drill::CONTEXT)?, request.into_inner().target);
         Ok(
             self.spawn_operation_for(&caller, "drill", |agent: Arc<_>, sender| async move {
-                backup::drill(&agent, &member, &target, &sender).await
+                Box::pin(backup::drill(&agent, &member, &target, &sender)).await
             }),
         )
     }

@@ -93,7 +93,7 @@ pub struct RemoveArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Proceed even if this reduces fault tolerance
+    /// Proceed even if this reduces fault tolerance, and do not drain the host's Pods
     #[arg(long)]
     pub force: bool,
     /// How long to wait for the removal
@@ -107,7 +107,7 @@ pub struct LeaveArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Proceed even if this reduces fault tolerance
+    /// Proceed even if this reduces fault tolerance, and do not drain the host's Pods
     #[arg(long)]
     pub force: bool,
     /// How long to wait for this host to leave
@@ -132,7 +132,7 @@ pub struct ResetArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Proceed even if this host is a member of a working cluster
+    /// Proceed even if this host is a member or a node of a working cluster
     #[arg(long)]
     pub force: bool,
     /// Also delete the components' logs

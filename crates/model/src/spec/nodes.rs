@@ -14,7 +14,7 @@ use super::{ClusterSpec, ExtraArgs, scalars};
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(extend("required" = ["bundle"])))]
 pub struct NodesSpec {
-    /// The directory of the node bundle on the control-plane hosts. `khactl bundle create --nodes` makes such a bundle.
+    /// The directory of the node bundle on the control-plane hosts. `bundle create --nodes` makes such a bundle.
     #[cfg_attr(feature = "schema", schemars(example = &"/var/lib/khactl/bundles/nodes"))]
     pub bundle: String,
     /// Whether the control-plane hosts are nodes too.
@@ -24,7 +24,7 @@ pub struct NodesSpec {
     #[cfg_attr(feature = "schema", schemars(extend("default" = "builtin")))]
     pub network: PodNetwork,
     /// How many nodes an upgrade, a configuration change or a reboot drains at the same time, from 1 to 1000.
-    #[cfg_attr(feature = "schema", schemars(extend("default" = 1)))]
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 1000), extend("default" = 1)))]
     pub max_unavailable: u16,
     /// Labels of every node that khactl runs.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

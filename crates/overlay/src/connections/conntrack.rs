@@ -49,7 +49,7 @@ pub(super) fn delete(
     request.begin(IPCTNL_MSG_CT_GET, DUMP, &header);
     let mut found: Vec<(SocketAddr, Message)> = Vec::new();
     channel.dump(&request, IPCTNL_MSG_CT_NEW, |entry| {
-        found.extend(select(entry))
+        found.extend(select(entry));
     })?;
     let mut clients = Vec::new();
     for (client, deletion) in found {

@@ -56,7 +56,7 @@ pub fn vip_notes(present: &ClusterSpec, next: &ClusterSpec) -> Vec<String> {
     if !gone.is_empty() {
         notes.push(format!(
             "the VIP {gone} stops answering as soon as the change is applied. Point these clients at https://{}: kubeconfigs, the \
-             kubelet on every node (`server` in /etc/kubernetes/kubelet.conf, then restart it), network plug-ins that are given the \
+             kubelet on every node that kubeadm joined (`server` in /etc/kubernetes/kubelet.conf, then restart it), network plug-ins that are given the \
              API's address, and DNS records, load balancers and firewall rules that contain {gone}",
             next.api_endpoint()
         ));

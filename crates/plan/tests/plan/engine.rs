@@ -240,7 +240,7 @@ fn assert_achieved(cluster: &FakeCluster, kind: OperationKind, case: &str) {
         }
         OperationKind::Rotate => assert_eq!(starts(ComponentName::Etcd), [2; 3], "{case}"),
         OperationKind::Reboot => {
-            assert_eq!(cluster.nodes.rebooted, ["cp2", "cp3", "cp1"], "{case}")
+            assert_eq!(cluster.nodes.rebooted, ["cp2", "cp3", "cp1"], "{case}");
         }
         OperationKind::NodeRollout => assert_eq!(cluster.nodes.running("second"), 2, "{case}"),
         OperationKind::Restore => assert_eq!(generations(cluster), [7; 3], "{case}"),

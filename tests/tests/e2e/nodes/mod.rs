@@ -1,6 +1,7 @@
 //! Nodes that khactl runs, with real kubelets and containerd. `make bench-nodes` measures how long things take.
 
 mod access;
+mod first_pod;
 mod joining;
 mod lifecycle;
 mod monitoring;
@@ -50,7 +51,7 @@ fn long_a_service_answers_through_a_lost_holder_an_upgrade_a_rotation_and_reboot
     network::answers_during(&cluster, "the upgrade", || lifecycle::upgrade(&cluster));
     network::answers_during(&cluster, "the rotation", || lifecycle::rotate_cas(&cluster));
     network::answers_during(&cluster, "the reboots", || {
-        operations::every_host_reboots(&cluster)
+        operations::every_host_reboots(&cluster);
     });
     network::api_servers_reach_extensions(&cluster, &ALL[..3]);
 }

@@ -36,7 +36,7 @@ pub(super) async fn run(member: &Member) {
         {
             match attach(member, &spec, &host).await {
                 Ok(blockers) => {
-                    (problems, delay, failing_since_ms) = (blockers, CHECK_INTERVAL, None)
+                    (problems, delay, failing_since_ms) = (blockers, CHECK_INTERVAL, None);
                 }
                 Err(error) => {
                     let now_ms = time::boot_ms();
