@@ -27,7 +27,7 @@ pub(crate) mod tree;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,7 +37,7 @@ use std::time::Duration;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ProcessFact;
 use khactl_sys::pidfd::PidFd;
-use rustix::process::Signal;
+use rustix::process::{Signal, WaitId, WaitIdOptions, waitid};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -518,7 +518,14 @@ impl Inner {
         let reason = offload(move || match child {
             // The pidfd is readable once the child can be reaped, so this does not block.
             Some(mut child) => child.wait().ok(),
-            None => fd.exit_status(REAP_TIMEOUT),
+            None => {
+                // An earlier supervisor in this process may have started it. For any other process, this fails without effect.
+                let _ = waitid(
+                    WaitId::PidFd(fd.as_fd()),
+                    WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
+                );
+                fd.exit_status(REAP_TIMEOUT)
+            }
         })
         .await
         .map_or(ExitReason::Unknown, ExitReason::from);

@@ -138,7 +138,12 @@ async fn a_shim_outlives_containerd_and_is_never_adopted_in_its_place() {
 
     let second = open().await;
     assert_eq!(second.ensure(spec).await.unwrap(), Ensured::AlreadyRunning);
+    let pid = second.fact(name).unwrap().pid;
     second.stop(name, Duration::from_secs(5)).await.unwrap();
+    assert!(
+        !Path::new(&format!("/proc/{pid}")).exists(),
+        "a zombie remains"
+    );
     assert!(!shim.has_exited().unwrap());
 
     let third = open().await;
