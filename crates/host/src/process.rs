@@ -515,17 +515,15 @@ impl Inner {
     ) {
         // Fails only at runtime shutdown, which also cancels this task.
         let _ = readable.readable().await;
-        let reason = offload(move || match child {
-            // The pidfd is readable once the child can be reaped, so this does not block.
-            Some(mut child) => child.wait().ok(),
-            None => {
-                // An earlier supervisor in this process may have started it. For any other process, this fails without effect.
-                let _ = waitid(
-                    WaitId::PidFd(fd.as_fd()),
-                    WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
-                );
-                fd.exit_status(REAP_TIMEOUT)
+        let reason = offload(move || {
+            if let Some(mut child) = child {
+                // The pidfd is readable once the child can be reaped, so this does not block.
+                return child.wait().ok();
             }
+            // An earlier supervisor in this process may have started it. For any other process, this fails without effect.
+            let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
+            let _ = waitid(WaitId::PidFd(fd.as_fd()), options);
+            fd.exit_status(REAP_TIMEOUT)
         })
         .await
         .map_or(ExitReason::Unknown, ExitReason::from);
