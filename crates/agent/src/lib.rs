@@ -22,11 +22,13 @@ mod pki;
 mod status;
 mod vip;
 
+mod nodes;
+
 mod state;
 
 mod config;
 mod error;
-pub mod net;
+pub use khactl_net as net;
 mod tasks;
 mod time;
 

@@ -13,13 +13,20 @@
   ansible.builtin.import_tasks: refuse_mounts.yml
   when: khactl_status is reachable
 
+# An interrupted reset may have cleaned the member, but not its node.
+- name: Check whether the host is still a node
+  ansible.builtin.stat:
+    path: /etc/khactl/node
+  register: khactl_node_marker
+  when: khactl_status is reachable
+
 - name: Clean the host
   ansible.builtin.command:
     argv: "{{ ['khactl', 'reset', '--yes'] + (['--force'] if khactl_ends | default(false) else []) + ([] if khactl_keep_logs | bool else ['--logs']) }}"
   changed_when: true
   when:
     - khactl_status.rc | default(127) != 127
-    - "'KHA3050' not in khactl_status.stdout"
+    - "'KHA3050' not in khactl_status.stdout or khactl_node_marker.stat.exists | default(false)"
 
 # Without an agent that could be asked it would be cleaned again by every run.
 - name: Start the agent if it is stopped
@@ -28,20 +35,6 @@
     state: started
   when: "'KHA0901' in khactl_status.stdout | default('')"
 
-# The bundle too, if it was: the files that its manifest names, and no others, since the folder may be somebody's. Folders that are
-# not empty stay.
-- name: Remove the copied files
-  ansible.builtin.shell:
-    cmd: |
-      set -eu
-      if bundle="$(readlink /opt/khactl/release/.bundle)" && [ -f "$bundle/manifest.json" ]; then
-        for file in "$bundle"/*; do
-          if grep -q "\"file\": *\"${file##*/}\"" "$bundle/manifest.json"; then rm -f "$file"; fi
-        done
-        rm -f "$bundle/manifest.json"
-        rmdir "$bundle" "$(dirname "$bundle")" 2>/dev/null || true
-      fi
-      rm -rf /opt/khactl/release
-      rmdir /opt/khactl 2>/dev/null || true
-    removes: /opt/khactl/release
+- name: Remove the package file and the bundles
+  ansible.builtin.import_tasks: remove_copies.yml
   when: khactl_status is reachable

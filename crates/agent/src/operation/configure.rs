@@ -2,21 +2,25 @@
 
 use khactl_errors::codes;
 use khactl_host::bundle::DigestCache;
+use khactl_kube::managed_node::ManagedNode;
 use khactl_model::command::Command;
 use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::spec::{BalanceMethod, ClusterSpec, SecuritySpec, ValidSpec};
 use khactl_model::state::ClusterState;
+use khactl_plan::nodes::{adds_builtin_network, causes_rollout};
 use khactl_plan::spec::addresses::vip_notes;
 use khactl_plan::spec::features::spec_requirement;
 use khactl_plan::{
-    SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_unknown_hosts,
-    spec_changes,
+    SpecChange, allow_node_changes, changes_arguments, refuse_two_leaders,
+    refuse_weights_of_unknown_hosts, spec_changes,
 };
 use khactl_proto::v1;
 use khactl_proto::v1::apply_config_request::Mode;
 
 use crate::backup::contents;
+use crate::bundle;
 use crate::error::AgentError;
+use crate::pki::api_client::api;
 use crate::preflight::{
     flags, health_check, parse_spec, rollout, spec_error, spec_files, spec_warnings, vip_change,
 };
@@ -93,6 +97,9 @@ pub(crate) async fn apply(
     let rehearsal_note = keep_rehearsal(&member.cluster.record, &state, &mut next);
     let mut changes = spec_changes(&present, &next);
     refuse_weights_of_unknown_hosts(&mut changes, |host| state.hosts.contains_key(host));
+    if state.nodes.records.is_empty() && state.nodes.next_bundle.is_none() {
+        allow_node_changes(&mut changes);
+    }
     let mode = request.mode();
     let restarts = changes_arguments(&changes);
     let mut notes = notes(&state, &next, restarts);
@@ -132,6 +139,13 @@ pub(crate) async fn apply(
         if let Some(upgraded) = state.upgraded_spec(&next) {
             flags::refuse_unknown(CONTEXT, &upgraded, &changes, digests).await?;
         }
+        if node_bundle(&present) != node_bundle(&next) {
+            bundle::nodes::check_spec(&next).await?;
+            if let Some(upgraded) = state.upgraded_spec(&next) {
+                bundle::nodes::check_spec(&upgraded).await?;
+            }
+        }
+        refuse_second_network(member, &present, &next).await?;
         health_check::validate_change(CONTEXT, &member.cluster, &state, &present, &next).await?;
         if restarts {
             notes.extend(rollout::check(CONTEXT, member, &state, &next).await?);
@@ -173,6 +187,36 @@ pub(crate) async fn apply(
     })
 }
 
+/// The network can be chosen only while there are no records, so every existing Node uses another one.
+async fn refuse_second_network(
+    member: &Member,
+    present: &ValidSpec,
+    next: &ValidSpec,
+) -> Result<(), AgentError> {
+    if !adds_builtin_network(present, next) {
+        return Ok(());
+    }
+    let api = api(member).await?;
+    let nodes = ManagedNode::list(&api).await.map_err(|_| {
+        crate::nodes::unavailable(
+            CONTEXT,
+            "the Kubernetes API does not list the existing Nodes",
+        )
+    })?;
+    let Some(node) = nodes.first() else {
+        return Ok(());
+    };
+    Err(AgentError::new(
+        codes::NODE_SERVICE_OTHER_NETWORK,
+        CONTEXT,
+        format!(
+            "the built-in network would not reach the existing Nodes, such as {}",
+            node.name()
+        ),
+        "set spec.nodes.network to `none`, or drain and delete those Nodes first; nothing was changed",
+    ))
+}
+
 /// Removes from `next` what a rehearsal copy must not have, and returns a note if there was any.
 fn keep_rehearsal(
     record: &MemberRecord,
@@ -182,7 +226,7 @@ fn keep_rehearsal(
     let kept = is_rehearsal(state).then(|| next.clone().for_rehearsal(record.address))?;
     let given = std::mem::replace(next, kept);
     (given != *next).then(|| {
-        "this is a rehearsal copy: the VIP, spec.endpoint, spec.backup and spec.alerts are ignored".to_owned()
+        "this is a rehearsal copy: the VIP, spec.endpoint, spec.nodes, spec.backup and spec.alerts are ignored".to_owned()
     })
 }
 
@@ -251,20 +295,36 @@ fn notes(state: &ClusterState, next: &ValidSpec, restarts: bool) -> Vec<String> 
         .collect()
 }
 
+fn node_bundle(spec: &ValidSpec) -> Option<&str> {
+    spec.nodes.as_ref().map(|nodes| nodes.bundle.as_str())
+}
+
 fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item = String> {
     let dropped = khactl_kube::health::node_restriction_dropped(next);
     // `vip_notes` covers a removed VIP.
     let stays = present.endpoint.is_some()
         || khactl_plan::spec::addresses::vips_only_in(present, next).is_empty();
+    let has_nodes = present.nodes.is_some();
+    let joined = if has_nodes {
+        "nodes joined by kubeadm"
+    } else {
+        "joined nodes"
+    };
     let moved = (stays && present.api_endpoint() != next.api_endpoint()).then(|| {
         format!(
-            "kubeconfigs and joined nodes keep using {}: point them at {} before you retire it",
+            "kubeconfigs and {joined} keep using {}: point them at {} before you retire it",
             present.api_endpoint(),
             next.api_endpoint()
         )
     });
-    let kubelet = (present.addons.kubelet != next.addons.kubelet)
-        .then(|| "nodes read spec.addons.kubelet when they join; on the others run `kubeadm upgrade node phase kubelet-config` and restart the kubelet".to_owned());
+    let reconfigured = present.addons.kubelet != next.addons.kubelet;
+    let kubelet = reconfigured.then(|| {
+        let which = if next.nodes.is_some() { "nodes joined by kubeadm" } else { "nodes" };
+        format!("{which} read spec.addons.kubelet only when they join; on existing ones run `kubeadm upgrade node phase kubelet-config` and restart the kubelet")
+    });
+    let drained = causes_rollout(present, next).then(|| {
+        "the nodes that khactl runs are drained and updated in turn; `khactl status` shows the progress".to_owned()
+    });
     let dropped = dropped.map(|found| format!("{} ({})", found.text, found.code));
     let enabled = |spec: &ValidSpec| {
         let addons = &spec.addons;
@@ -294,12 +354,14 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
         )
     });
     let anonymous = (next.control_plane.rejects_anonymous() && !present.control_plane.rejects_anonymous()).then(|| {
-        "with anonymous-auth=false, nodes join with `kubeadm join --discovery-file`, and the health checks of an external load balancer \
+        "with anonymous-auth=false, kubeadm nodes join with `kubeadm join --discovery-file`, and the health checks of an external load balancer \
          need a client certificate or must use TCP".to_owned()
     });
-    [dropped, moved, kubelet, deleted, removed, anonymous]
-        .into_iter()
-        .flatten()
+    [
+        dropped, moved, drained, kubelet, deleted, removed, anonymous,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn unused_weights(next: &ValidSpec) -> Option<String> {

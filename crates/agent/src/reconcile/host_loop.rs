@@ -242,8 +242,14 @@ impl HostLoop {
         report.advisories = khactl_plan::maintenance::backup::host_advisories(&host.name, &facts);
         report.advisories.extend(self.member.backup.advisories());
         report
+            .advisories
+            .extend(self.member.views.node_bundle_advisory.borrow().clone());
+        report
             .problems
             .extend(self.member.workloads.host_problems.borrow().clone());
+        report
+            .problems
+            .extend(self.member.workloads.node_agent_problems.borrow().clone());
         let kept = khactl_raft::kept_store(&self.agent.config.data("raft"));
         report
             .advisories
@@ -494,6 +500,9 @@ fn report(
         etcd_generation: facts.etcd_generation,
         etcd_startup_hash: khactl_plan::startup_hash(facts),
         feature_level: khactl_plan::spec::features::SUPPORTED_LEVEL,
+        boot_id: khactl_sys::boot::id().unwrap_or_default(),
+        reboot_required: khactl_host::reboot::is_required(),
+        can_reboot: khactl_host::reboot::is_possible(),
         ..HostReport::default()
     }
 }

@@ -169,6 +169,21 @@ impl Peer for PeerService {
         Ok(Response::new(v1::RemoveResponse { operation }))
     }
 
+    async fn check_removal(
+        &self,
+        request: Request<v1::RemoveRequest>,
+    ) -> Result<Response<v1::RemoveResponse>, Status> {
+        self.caller(&request)?;
+        let request = request.into_inner();
+        let removal = remove::RemovalRequest {
+            host_name: request.host_name,
+            force: request.force,
+            leaves: request.leaves,
+        };
+        remove::check(&self.member, &removal).await?;
+        Ok(Response::new(v1::RemoveResponse::default()))
+    }
+
     async fn begin_restart(
         &self,
         request: Request<v1::BeginRestartRequest>,
@@ -179,6 +194,34 @@ impl Peer for PeerService {
         let operation =
             restart::begin(&self.member, &actor, &request.restart.unwrap_or_default()).await?;
         Ok(Response::new(v1::BeginRestartResponse { operation }))
+    }
+
+    async fn begin_reboot(
+        &self,
+        request: Request<v1::BeginRebootRequest>,
+    ) -> Result<Response<v1::RebootOperation>, Status> {
+        let caller = self.caller(&request)?;
+        let request = request.into_inner();
+        let actor = actor_of(&caller, request.actor);
+        let operation = crate::operation::reboot::begin(
+            &self.member,
+            &actor,
+            &caller,
+            &request.reboot.unwrap_or_default(),
+        )
+        .await?;
+        Ok(Response::new(v1::RebootOperation { operation }))
+    }
+
+    async fn confirm_reboot(
+        &self,
+        request: Request<v1::ConfirmRebootRequest>,
+    ) -> Result<Response<v1::RebootOperation>, Status> {
+        let caller = self.caller(&request)?;
+        let operation =
+            crate::operation::reboot::confirm(&self.member, &caller, &request.get_ref().boot_id)
+                .await?;
+        Ok(Response::new(v1::RebootOperation { operation }))
     }
 
     async fn begin_maintenance(
@@ -225,6 +268,16 @@ impl Peer for PeerService {
         Ok(Response::new(
             workloads::list_here(&self.member, &name).await?,
         ))
+    }
+
+    async fn list_nodes(
+        &self,
+        request: Request<v1::ListNodesRequest>,
+    ) -> Result<Response<v1::ListNodesResponse>, Status> {
+        self.caller(&request)?;
+        Ok(Response::new(crate::status::nodes::list_here(
+            &self.member,
+        )?))
     }
 
     type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogChunk, Status>> + Send>>;

@@ -18,6 +18,9 @@ pub struct PreflightArgs {
     /// Check for a join: do not require files that the members provide
     #[arg(long)]
     pub join: bool,
+    /// Check this host as a node, not as a control-plane host
+    #[arg(long, conflicts_with_all = ["file", "peers"])]
+    pub node: bool,
     /// A host that must be reachable from this one; may be repeated
     #[arg(long = "peer", value_name = "ADDRESS")]
     pub peers: Vec<IpAddr>,
@@ -32,7 +35,7 @@ pub struct InitArgs {
         short,
         long,
         value_name = "FILE",
-        conflicts_with_all = ["vip", "name", "kubernetes", "etcd", "bundle", "store", "from"]
+        conflicts_with_all = ["vip", "name", "kubernetes", "etcd", "bundle", "store", "from", "nodes", "node_bundle"]
     )]
     pub file: Option<PathBuf>,
     /// Use the recommended spec with this VIP, and download the binaries; once per IP family
@@ -90,7 +93,7 @@ pub struct RemoveArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Proceed even if this reduces fault tolerance
+    /// Proceed even if this reduces fault tolerance, and do not drain the host's Pods
     #[arg(long)]
     pub force: bool,
     /// How long to wait for the removal
@@ -104,7 +107,7 @@ pub struct LeaveArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Proceed even if this reduces fault tolerance
+    /// Proceed even if this reduces fault tolerance, and do not drain the host's Pods
     #[arg(long)]
     pub force: bool,
     /// How long to wait for this host to leave
@@ -129,7 +132,7 @@ pub struct ResetArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Proceed even if this host is a member of a working cluster
+    /// Proceed even if this host is a member or a node of a working cluster
     #[arg(long)]
     pub force: bool,
     /// Also delete the components' logs

@@ -102,6 +102,15 @@ impl ValidSpec {
         self
     }
 
+    /// The same with the node bundle of an upgrade, if that has one.
+    #[must_use]
+    pub fn with_upgraded_nodes(mut self, bundle: Option<&str>) -> Self {
+        if let Some((nodes, bundle)) = self.spec.nodes.as_mut().zip(bundle) {
+            bundle.clone_into(&mut nodes.bundle);
+        }
+        self
+    }
+
     /// The same with other hardening.
     #[must_use]
     pub fn with_security(mut self, security: super::SecuritySpec) -> Self {
@@ -122,6 +131,7 @@ impl ValidSpec {
             port: None,
         });
         spec.backup = None;
+        spec.nodes = None;
         spec.alerts = super::AlertsSpec::default();
         self
     }
@@ -162,6 +172,7 @@ impl Serialize for ValidSpec {
             repair,
             endpoint,
             addons,
+            nodes,
             files,
             security,
             metrics,
@@ -181,6 +192,7 @@ impl Serialize for ValidSpec {
                 repair,
                 endpoint: endpoint.as_ref(),
                 addons: (!addons.is_unset()).then_some(addons),
+                nodes: nodes.as_ref(),
                 files: (!files.is_empty()).then_some(files),
                 security,
                 metrics,
@@ -249,6 +261,9 @@ struct Body<'a> {
     /// CoreDNS, kube-proxy and the kubelet configuration. Only in `managed` mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     addons: Option<&'a AddonsSpec>,
+    /// The nodes that khactl runs, and their pod network. Only in `managed` mode. Requires feature level 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nodes: Option<&'a super::NodesSpec>,
     /// Files by name, which khad writes to `/var/lib/khactl/pki/COMPONENT/files/NAME` on every host. Only in `managed` mode.
     /// Requires feature level 1.
     #[serde(skip_serializing_if = "Option::is_none")]

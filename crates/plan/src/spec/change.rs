@@ -44,7 +44,7 @@ pub fn spec_changes(present: &ValidSpec, next: &ValidSpec) -> Vec<SpecChange> {
             refusal: if incompatible.contains(path) {
                 Some(INCOMPATIBLE_DURATIONS)
             } else {
-                refusal(path)
+                rules::nodes_refusal(path, present, next).or_else(|| refusal(path))
             },
         })
         .collect()
@@ -64,6 +64,15 @@ pub fn changes_arguments(changes: &[SpecChange]) -> bool {
         .any(|change| ARGUMENTS.iter().any(|path| change.path.starts_with(path)))
 }
 
+/// Allows every change of `spec.nodes`, for a cluster in which no host depends on it.
+pub fn allow_node_changes(changes: &mut [SpecChange]) {
+    for change in changes {
+        if change.path.starts_with("spec.nodes.") {
+            change.refusal = refusal(&change.path);
+        }
+    }
+}
+
 /// Refuses new weights for unknown hosts. The existing weight of a removed host may stay.
 pub fn refuse_weights_of_unknown_hosts(changes: &mut [SpecChange], is_host: impl Fn(&str) -> bool) {
     for change in changes {
@@ -74,5 +83,7 @@ pub fn refuse_weights_of_unknown_hosts(changes: &mut [SpecChange], is_host: impl
     }
 }
 
+#[cfg(test)]
+mod nodes_tests;
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,7 @@ use khactl_model::command::{AddToken, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::rehearsal::{self, LIMITS};
 use khactl_model::spec::{ClusterSpec, Mode, TargetSpec, ValidSpec};
-use khactl_model::state::{ClusterState, Key, Origin, PENDING_READ_KEYS, READ_KEYS};
+use khactl_model::state::{ClusterState, Key, Origin, PENDING_READ_KEYS, READ_KEYS, Role};
 use khactl_plan::maintenance::backup::reused_address;
 use khactl_plan::maintenance::keys::requested;
 use khactl_plan::spec::{encryption, spec_files};
@@ -167,6 +167,12 @@ async fn create(
     let tools = Prepared::check(agent, &spec, &verified.data).await?;
     refuse_if_reachable(&backup.state, own_address, rehearsal).await?;
     if agent.member().is_none() {
+        let own = (
+            manifest.description.cluster_id.as_str(),
+            agent.config.host_name.as_str(),
+        );
+        let allowed = khactl_plan::nodes::members_run_kubelets(&spec).then_some(own);
+        crate::nodes::local::refuse_node(CONTEXT, &agent.config, allowed).await?;
         init::check_host(agent, &spec, file, CONTEXT).await?;
     }
     let files = backup.files_for(&spec);
@@ -186,6 +192,13 @@ async fn create(
         seed.secrets
             .retain(|name, _| !name.starts_with(&credentials));
         seed.add_secret(rehearsal::MARKER, "", b"yes")?;
+    }
+    if spec.nodes.is_none() {
+        seed.nodes.clear();
+        seed.tokens.retain(|token| token.role != Role::Node);
+    }
+    if let Some(warning) = node_warning(&backup.state, &spec).filter(|_| !rehearsal) {
+        progress.warn(VERIFY, &warning).await;
     }
     for warning in interrupted(&backup.state, &spec, seed.rotation.as_ref()) {
         progress.warn(VERIFY, &warning).await;
@@ -219,12 +232,37 @@ fn consequences(verified: &Verified, spec: &ValidSpec, rehearsal: bool) -> Strin
     } else {
         targets.join(", ")
     };
+    let nodes = if spec.nodes.is_some() {
+        " Each of the backup's nodes that reaches this host will run the backup's Pods, and refuse the former hosts from then on."
+    } else {
+        ""
+    };
     format!(
         "this host would become the only host of {restored}. Its former hosts ({}) must be permanently shut down. The restored \
-         cluster will write to and prune its backup targets ({targets}). To test a backup of a cluster that is still in use, add \
+         cluster will write to and prune its backup targets ({targets}).{nodes} To test a backup of a cluster that is still in use, add \
          `--rehearsal`",
         hosts.join(", ")
     )
+}
+
+/// What the restore does not take over of the backup's nodes.
+fn node_warning(backup: &ClusterState, spec: &ValidSpec) -> Option<String> {
+    if spec.nodes.is_none() && !backup.nodes.records.is_empty() {
+        return Some(
+            "the spec has no `nodes` section, so the restored cluster refuses the backup's nodes"
+                .to_owned(),
+        );
+    }
+    let members = backup.hosts.keys().map(String::as_str);
+    let former: Vec<_> = members
+        .filter(|name| khactl_plan::nodes::has_kubelet(spec, backup, name))
+        .collect();
+    (!former.is_empty()).then(|| {
+        format!(
+            "the Node objects of the former members ({}) remain: run `kubectl delete node` for each name that you do not use again",
+            former.join(", ")
+        )
+    })
 }
 
 /// Warnings about the operations that were in progress when the backup was taken.
@@ -390,6 +428,8 @@ fn seed(
             former_hosts,
         }),
         tokens: tokens.collect(),
+        nodes: state.restorable_nodes(),
+        maintenance: state.restorable_maintenance(),
         manifests: state.manifests.sets.clone(),
     };
     let dropped = [READ_KEYS, PENDING_READ_KEYS, rehearsal::MARKER];

@@ -1,0 +1,93 @@
+//! Removes a node. No quorum depends on it, so there is no journal: every step can be repeated, beside any operation.
+//!
+//! ```text
+//! check ─ drain ─ stop ─ record
+//! ```
+
+use khactl_model::nodes::NodeStatus;
+use khactl_model::state::{ClusterState, RecordCommand};
+use khactl_proto::v1;
+use std::time::Duration;
+
+use super::{CONTEXT, pods};
+use crate::error::AgentError;
+use crate::operation::progress::Progress;
+use crate::operation::{LOG_TIMEOUT, applied};
+use crate::state::member::Member;
+use crate::status::nodes;
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Long enough for a connected node to receive the request.
+const FORCED_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(
+    member: &Member,
+    actor: &str,
+    request: &v1::RemoveHostRequest,
+    progress: &Progress<'_>,
+) -> Result<(), AgentError> {
+    let (cluster, name) = (&member.cluster, &request.host);
+    let is_running = |state: &ClusterState| {
+        state
+            .nodes
+            .records
+            .get(name)
+            .is_some_and(|node| !node.stopping)
+    };
+    let is_gone = |state: &ClusterState| !state.nodes.records.contains_key(name);
+    progress.finish("check").await;
+
+    // The kubelet outlives its agent, so a silent node may still run Pods.
+    if !request.force && is_running(&cluster.state()) {
+        progress.begin("drain").await;
+        pods::drain(member, actor, name).await?;
+        progress.finish("drain").await;
+    }
+
+    progress.begin("stop").await;
+    let graceful = !request.force && !is_silent(member, name).await;
+    if is_running(&cluster.state()) {
+        cluster
+            .propose(actor, RecordCommand::Stop { name: name.clone() }.into())
+            .await?;
+    }
+    // The leader deletes the record as soon as the node reports that it has stopped.
+    let timeout = if graceful {
+        STOP_TIMEOUT
+    } else {
+        FORCED_STOP_TIMEOUT
+    };
+    let stopped = applied(cluster, CONTEXT, timeout, is_gone).await.is_ok();
+    if !stopped {
+        let text = format!(
+            "{name} has not confirmed that it stopped, so its containers may run until you power it off or run `khactl reset --force` on it"
+        );
+        progress.warn("stop", &text).await;
+    }
+    progress.finish("stop").await;
+
+    progress.begin("record").await;
+    if !stopped {
+        cluster
+            .propose(actor, RecordCommand::Remove { name: name.clone() }.into())
+            .await?;
+        applied(cluster, CONTEXT, LOG_TIMEOUT, is_gone).await?;
+    }
+    progress.finish("record").await;
+    let flag = if stopped { "" } else { " --force" };
+    let text = format!(
+        "node {name} is removed, and the leader deletes its Node object. Its kubelet's certificate stays valid until it expires or \
+         the CA is rotated (`khactl certs rotate-ca kubernetes`); if the machine was stolen, do not reuse its name until then. \
+         To reuse the machine, run `khactl reset{flag}` on it"
+    );
+    progress.done(&text).await;
+    Ok(())
+}
+
+async fn is_silent(member: &Member, name: &str) -> bool {
+    let json = nodes::list(member).await.unwrap_or_default().json;
+    let listed: Vec<NodeStatus> = serde_json::from_str(&json).unwrap_or_default();
+    listed
+        .iter()
+        .any(|node| node.name == name && node.state == "silent")
+}
