@@ -13,20 +13,13 @@
   ansible.builtin.import_tasks: refuse_mounts.yml
   when: khactl_status is reachable
 
-# An interrupted reset may have cleaned the member, but not its node.
-- name: Check whether the host is still a node
-  ansible.builtin.stat:
-    path: /etc/khactl/node
-  register: khactl_node_marker
-  when: khactl_status is reachable
-
 - name: Clean the host
   ansible.builtin.command:
     argv: "{{ ['khactl', 'reset', '--yes'] + (['--force'] if khactl_ends | default(false) else []) + ([] if khactl_keep_logs | bool else ['--logs']) }}"
   changed_when: true
   when:
     - khactl_status.rc | default(127) != 127
-    - "'KHA3050' not in khactl_status.stdout or khactl_node_marker.stat.exists | default(false)"
+    - "'KHA3050' not in khactl_status.stdout"
 
 # Without an agent that could be asked it would be cleaned again by every run.
 - name: Start the agent if it is stopped
