@@ -49,6 +49,11 @@ pub enum BundleError {
         /// The HTTP status.
         status: u16,
     },
+    /// The source does not say which patch release of a minor version is the newest.
+    #[error(
+        "the newest release of Kubernetes 1.{minor} is unknown: {reason}; pass a full version to --kubernetes"
+    )]
+    NoRelease { minor: u16, reason: String },
     /// The list of checksums has none for the file.
     #[error(
         "{url} contains no SHA-256 for {file}; the mirror is incomplete, or this is not a checksum file"
@@ -138,6 +143,7 @@ impl BundleError {
             Self::Argument { .. } => codes::BUNDLE_ARGUMENT_INVALID,
             Self::Download { .. } => codes::DOWNLOAD_FAILED,
             Self::NotFound { .. } => codes::DOWNLOAD_NOT_FOUND,
+            Self::NoRelease { .. } => codes::RELEASE_UNRESOLVED,
             Self::NoSum { .. } => codes::CHECKSUM_NOT_LISTED,
             Self::WrongSum { .. } => codes::CHECKSUM_MISMATCH,
             Self::BinaryMissing { .. } => codes::BUNDLE_BINARY_MISSING,

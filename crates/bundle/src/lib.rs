@@ -17,6 +17,7 @@ mod download;
 mod elf;
 mod error;
 mod manifest;
+mod newest;
 pub mod node;
 mod release;
 mod source;

@@ -42,12 +42,16 @@ impl Source {
         }
     }
 
-    /// The URL of a Kubernetes binary. Append `.sha256` for its checksum.
-    pub(crate) fn kubernetes(&self, version: &str, arch: &str, binary: &str) -> String {
-        let site = match self {
+    pub(crate) fn kubernetes_site(&self) -> &str {
+        match self {
             Self::Mirror(site) => site,
             _ => KUBERNETES_SITE,
-        };
+        }
+    }
+
+    /// The URL of a Kubernetes binary. Append `.sha256` for its checksum.
+    pub(crate) fn kubernetes(&self, version: &str, arch: &str, binary: &str) -> String {
+        let site = self.kubernetes_site();
         format!("{site}/release/{version}/bin/linux/{arch}/{binary}")
     }
 

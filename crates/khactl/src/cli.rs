@@ -32,6 +32,7 @@ pub use cluster::{
 };
 pub use host::{InitArgs, JoinArgs, LeaveArgs, PreflightArgs, RecoverArgs, RemoveArgs, ResetArgs};
 pub use keys::{CertsCommand, EncryptionCommand, RotateArgs, RotationWait};
+pub use khactl_model::releases::{DEFAULT_ETCD, DEFAULT_KUBERNETES};
 pub use lab::{
     LabCommand, LabCutArgs, LabDemoArgs, LabExecArgs, LabHostArgs, LabName, LabProbeArgs,
     LabUpArgs, LabVerifyArgs, LabWriteArgs,
@@ -39,7 +40,7 @@ pub use lab::{
 pub use maintenance::{DefragArgs, EtcdCommand, RepairArgs};
 pub use manifests::{ManifestsCommand, ManifestsInput, ManifestsOptions};
 pub use monitoring::{DashboardArgs, EventsArgs, SupportBundleArgs, UserCommand};
-pub use new_spec::{ConfigInitArgs, DEFAULT_ETCD, DEFAULT_KUBERNETES, NewSpecArgs, Vip};
+pub use new_spec::{ConfigInitArgs, NewSpecArgs, Vip, requested_minor};
 pub use node_list::NodeCommand;
 pub use reboot::{MaintenanceArgs, MaintenanceCommand, RebootArgs};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};

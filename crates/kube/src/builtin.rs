@@ -71,6 +71,23 @@ pub fn render(
     Ok(Rendered { package, left_out })
 }
 
+/// The images of the enabled add-ons.
+pub fn images(spec: &ClusterSpec) -> Vec<String> {
+    let inputs = Inputs {
+        spec,
+        ca_pem: "",
+        nodes: 0,
+    };
+    [COREDNS, KUBE_PROXY]
+        .into_iter()
+        .flat_map(|name| objects_of(name, &inputs))
+        .filter_map(|object| {
+            let image = object.pointer("/spec/template/spec/containers/0/image")?;
+            image.as_str().map(str::to_owned)
+        })
+        .collect()
+}
+
 fn objects_of(name: &str, inputs: &Inputs<'_>) -> Vec<Value> {
     let addons = &inputs.spec.addons;
     let Some(version) = inputs.spec.control_plane.kubernetes_version else {

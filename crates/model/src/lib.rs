@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod nodes;
 pub mod preflight;
 pub mod rehearsal;
+pub mod releases;
 pub mod restart;
 pub mod spec;
 pub mod state;

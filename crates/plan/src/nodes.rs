@@ -41,7 +41,9 @@ pub fn adds_builtin_network(present: &ClusterSpec, next: &ClusterSpec) -> bool {
 /// Whether a change of the spec drains and updates the nodes.
 pub fn causes_rollout(present: &ClusterSpec, next: &ClusterSpec) -> bool {
     let both = present.nodes.as_ref().zip(next.nodes.as_ref());
-    both.is_some_and(|(old, new)| config(present, &old.bundle).id != config(next, &new.bundle).id)
+    both.is_some_and(|(old, new)| {
+        config(present, &old.bundle, "").id != config(next, &new.bundle, "").id
+    })
 }
 
 /// Whether the leader deletes a Node, given the key in its annotation. A former member's Node without one is another kubelet's.

@@ -10,6 +10,7 @@ pub mod kernel;
 pub mod leftovers;
 pub mod names;
 pub mod paths;
+pub mod support;
 pub mod swap;
 pub mod users;
 pub mod vip;

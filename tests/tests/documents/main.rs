@@ -47,6 +47,20 @@ fn documented_command_lines_parse() {
 }
 
 #[test]
+fn the_documented_releases_match_the_table() {
+    let page = read(&root().join("docs/bundles.md"));
+    let rows = khactl_model::releases::KUBERNETES;
+    for row in rows.iter().filter(|row| row.tested || row.number >= 30) {
+        let run = if row.tested { "Yes" } else { "**No**" };
+        let line = format!(
+            "| 1.{} | {} | {} | {} | {} | {run}",
+            row.number, row.end_of_life, row.etcd, row.coredns, row.pause
+        );
+        assert!(page.contains(&line), "{line}");
+    }
+}
+
+#[test]
 fn shell_blocks_have_valid_syntax() {
     let mut seen = 0;
     for file in documents() {

@@ -37,6 +37,7 @@ fn network_problems_are_found_before_and_after_a_cluster_forms() {
     let found = Found::by(&cluster, &ask);
     assert_eq!(found.blocking, 0, "{found:?}");
     assert_eq!(found.codes("paths"), [""], "{found:?}");
+    assert_eq!(found.codes("support"), ["KHA1173"], "{found:?}");
     let paths = found.text("paths");
     assert!(
         paths.contains("2379, 2380, 6443, 9443") && paths.contains("1500"),
@@ -144,7 +145,8 @@ fn network_problems_are_found_before_and_after_a_cluster_forms() {
 /// If it became a voter, the first host would lose its majority and the VIP.
 fn a_host_that_no_datagram_reaches_gets_no_vote_on_the_vip(cluster: &Cluster, spec: &SpecText) {
     cluster.step("a host joins behind a firewall that lets no datagram through");
-    cluster.init_with("cp1", &spec.yaml()).ok();
+    let printed = cluster.init_with("cp1", &spec.yaml()).ok();
+    assert!(printed.contains("--kubernetes stable"), "{printed}");
     let token = cluster.token("cp1", &["--uses", "1"]);
     cluster.run("cp2", "nft", &[DROP_LEASE]).ok();
     let arguments = ["join", &cluster.endpoint("cp1"), "--token", &token];

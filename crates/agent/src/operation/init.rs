@@ -64,6 +64,12 @@ pub(crate) async fn run(
     for warning in preflight::spec_warnings(&spec, &request.file) {
         progress.warn("check", &warning).await;
     }
+    for found in preflight::bundle::support(&spec) {
+        if !found.code.is_empty() {
+            let text = format!("{} ({}); {}", found.finding, found.code, found.cure);
+            progress.warn("check", &text).await;
+        }
+    }
     let mut params = Import::params(request).await;
     let import = Import::read(agent, request, &params, &spec)?;
     let spec = import.as_ref().map_or(spec, |import| import.spec().clone());

@@ -143,7 +143,15 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
     }
     let versions = versions(directory, bundle.manifest());
     findings.extend(rules::bundle::check(&versions).into_iter().map(to_proto));
+    findings.extend(support(spec));
     findings
+}
+
+/// Whether the spec's Kubernetes version is supported and tested.
+pub(crate) fn support(spec: &ValidSpec) -> Vec<Finding> {
+    let version = spec.control_plane.kubernetes_version;
+    let found = version.map(|version| rules::support::check(version, crate::time::wall_ms()));
+    found.into_iter().flatten().map(to_proto).collect()
 }
 
 /// Not among the quick checks, because a join and a restore work without the node bundle.

@@ -76,7 +76,9 @@ async fn publish(member: &Member, hub: &Hub) {
             && let Some(nodes) = &spec.nodes
         {
             let found = bundle::nodes::digest(&nodes.bundle).await;
-            config = found.map(|(digest, _)| khactl_plan::nodes::config(&spec, &digest));
+            config = found.map(|(digest, manifest)| {
+                khactl_plan::nodes::config(&spec, &digest, &manifest.kubernetes)
+            });
             snapshot = Some(Snapshot::new(&spec, &state, config.clone()));
         }
         let newest = member.cluster.state();

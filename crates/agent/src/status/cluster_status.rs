@@ -74,6 +74,9 @@ pub(crate) fn with_coverage(member: &Member) -> (ClusterStatus, Coverage) {
         status.kubernetes_version = version
             .map(|version| version.to_string())
             .unwrap_or_default();
+        status.advisories.extend(version.and_then(|version| {
+            khactl_plan::preflight::support::advisory(version, time::wall_ms())
+        }));
         status.keys = keys::list(&state);
         keys::describe_chain(&mut status, &state, time::now_s());
         let has_rsa = state

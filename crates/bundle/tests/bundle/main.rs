@@ -5,6 +5,7 @@ mod creating;
 mod front;
 mod importing;
 mod installing;
+mod newest;
 mod nodes;
 mod proxy;
 mod secure;

@@ -12,6 +12,12 @@ pub enum BundleCommand {
     Create(BundleCreateArgs),
     /// Install a bundle on this host; the other hosts fetch it from here
     Import(BundleImportArgs),
+    /// List the container images that a spec's add-ons and nodes need
+    Images {
+        /// The spec, or - for standard input
+        #[arg(short, long, value_name = "FILE")]
+        file: PathBuf,
+    },
     /// List the bundles on this host
     List {
         /// The directory that contains the bundles
@@ -26,11 +32,11 @@ pub(super) const BUNDLES: &str = "/var/lib/khactl/bundles";
 /// `khactl bundle create`
 #[derive(Debug, Args)]
 pub struct BundleCreateArgs {
-    /// The Kubernetes version, for example v1.34.3
+    /// A Kubernetes release such as v1.34.3, a minor version such as v1.37, or `stable`
     #[arg(long, value_name = "VERSION")]
     pub kubernetes: String,
-    /// The etcd version, for example v3.5.30
-    #[arg(long, value_name = "VERSION", required_unless_present = "nodes", conflicts_with_all = ["nodes", "containerd", "runc", "cni_plugins", "images"])]
+    /// The etcd version [default: one that fits Kubernetes]
+    #[arg(long, value_name = "VERSION", conflicts_with_all = ["nodes", "containerd", "runc", "cni_plugins", "images"])]
     pub etcd: Option<String>,
     /// Create a node bundle: the kubelet, containerd, runc and the CNI plug-ins
     #[arg(long)]
@@ -90,6 +96,7 @@ mod tests {
     #[test]
     fn a_bundle_is_for_the_control_plane_or_for_nodes() {
         for options in [
+            "",
             "--etcd 3.5.30",
             "--nodes",
             "--nodes --runc 1.3.0 --image a=b --image c=d",
@@ -97,7 +104,6 @@ mod tests {
             assert_eq!(refusal(options), None);
         }
         for options in [
-            "",
             "--runc 1.3.0",
             "--etcd 3.5.30 --nodes",
             "--etcd 3.5.30 --image a=b",

@@ -5,14 +5,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use khactl_model::releases::{DEFAULT_ETCD, DEFAULT_KUBERNETES, NEWEST};
 use khactl_model::spec::{AddressPrefix, KubernetesVersion, unusable_vip_address};
 
 use super::bundle::BUNDLES;
-
-/// The Kubernetes release of a new cluster: the one that `make test` runs.
-pub const DEFAULT_KUBERNETES: &str = "v1.34.3";
-/// The etcd release of a new cluster. Preflight must not warn about it.
-pub const DEFAULT_ETCD: &str = "3.5.30";
 
 /// `khactl config init`
 #[derive(Debug, Args)]
@@ -34,10 +30,10 @@ pub struct NewSpecArgs {
     /// Use a routed VIP, which may be outside the hosts' networks; their routing daemons must announce it
     #[arg(long)]
     pub routed: bool,
-    /// The Kubernetes version
+    /// A Kubernetes release, a minor version such as v1.37, or `stable`; the default is tested, but past its end of life
     #[arg(long, value_name = "VERSION", default_value = DEFAULT_KUBERNETES, value_parser = kubernetes)]
-    pub kubernetes: KubernetesVersion,
-    /// The etcd version [default: that of a bundle in the store, or else 3.5.30]
+    pub kubernetes: String,
+    /// The etcd version [default: that of a bundle in the store, or else one that fits Kubernetes]
     #[arg(long, value_name = "VERSION", value_parser = etcd)]
     pub etcd: Option<String>,
     /// Use this bundle directory, with the versions in its manifest
@@ -102,8 +98,25 @@ fn release(text: &str) -> Option<KubernetesVersion> {
     KubernetesVersion::parse(&format!("v{}", text.strip_prefix('v').unwrap_or(text)))
 }
 
-fn kubernetes(text: &str) -> Result<KubernetesVersion, String> {
-    release(text).ok_or_else(|| format!("expected a release, for example {DEFAULT_KUBERNETES}"))
+/// The minor version, if a value of `--kubernetes` leaves the patch release open.
+pub fn requested_minor(text: &str) -> Option<u16> {
+    if text == "stable" {
+        return Some(NEWEST.number);
+    }
+    let version = release(&format!("{text}.0"))?;
+    (version.major == 1).then_some(version.minor)
+}
+
+fn kubernetes(text: &str) -> Result<String, String> {
+    release(text)
+        .map(|version| version.to_string())
+        .or_else(|| requested_minor(text).map(|minor| format!("v1.{minor}")))
+        .ok_or_else(|| {
+            format!(
+                "expected a version such as {DEFAULT_KUBERNETES} or v1.{}, or `stable`",
+                NEWEST.number
+            )
+        })
 }
 
 /// Without the `v`, as in a bundle's manifest.
@@ -115,7 +128,7 @@ fn etcd(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::{CommandFactory, Parser};
+    use clap::Parser;
 
     use super::*;
     use crate::cli::Cli;
@@ -168,9 +181,12 @@ mod tests {
     }
 
     #[test]
-    fn the_help_names_the_default_etcd() {
-        let mut command = Cli::command();
-        let init = command.find_subcommand_mut("init").unwrap();
-        assert!(init.render_help().to_string().contains(DEFAULT_ETCD));
+    fn a_version_may_leave_the_patch_release_open() {
+        assert_eq!(requested_minor("stable"), Some(NEWEST.number));
+        assert_eq!(kubernetes("1.36").unwrap(), "v1.36");
+        assert_eq!(requested_minor("v1.36.1"), None);
+        for text in ["", "v1", "v2.1", "v1.36.", "latest"] {
+            assert!(kubernetes(text).is_err(), "{text}");
+        }
     }
 }

@@ -1,6 +1,8 @@
 //! `khactl bundle`: creates bundles and imports them into this host's store. It needs no agent.
 
 mod bar;
+mod images;
+pub(super) mod versions;
 
 use khactl_bundle::node::NodeOptions;
 use khactl_bundle::{
@@ -19,6 +21,7 @@ pub(super) fn run(command: &BundleCommand, output: Output) -> Result<(), Failure
     match command {
         BundleCommand::Create(args) => make(args, output),
         BundleCommand::Import(args) => import(args, output),
+        BundleCommand::Images { file } => images::run(file, output),
         BundleCommand::List { store } => {
             let found = Store::new(store)
                 .list()
@@ -30,17 +33,31 @@ pub(super) fn run(command: &BundleCommand, output: Output) -> Result<(), Failure
 
 fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
     let source = Source::of(args.from.as_deref());
+    let kubernetes = versions::kubernetes(&args.kubernetes, &source)?;
+    let mut described = format!("Kubernetes {kubernetes}");
+    let contents = if args.nodes {
+        Contents::Nodes(NodeOptions {
+            containerd: args.containerd.clone(),
+            runc: args.runc.clone(),
+            cni_plugins: args.cni_plugins.clone(),
+            images: args.images.clone(),
+        })
+    } else {
+        let etcd = args
+            .etcd
+            .clone()
+            .or_else(|| versions::etcd(&kubernetes, &source));
+        let etcd = etcd.ok_or_else(|| {
+            Failure::usage(
+                "--etcd is required, because the directory has no manifest with etcd's version",
+            )
+        })?;
+        described = format!("{described} and etcd {etcd}");
+        Contents::ControlPlane { etcd }
+    };
     let options = BundleOptions {
-        kubernetes: args.kubernetes.clone(),
-        contents: match args.etcd.clone() {
-            Some(etcd) => Contents::ControlPlane { etcd },
-            None => Contents::Nodes(NodeOptions {
-                containerd: args.containerd.clone(),
-                runc: args.runc.clone(),
-                cni_plugins: args.cni_plugins.clone(),
-                images: args.images.clone(),
-            }),
-        },
+        kubernetes,
+        contents,
         arch: args.arch.clone(),
         access: Access::to(&source).map_err(failed("create a bundle"))?,
         source,
@@ -54,6 +71,7 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
     output.show(&made, || {
         format!(
             "Created {} ({} MiB), digest {}\n\
+             It contains {described}.\n\
              Import it on one host: khactl bundle import {} --digest {}",
             made.path.display(),
             made.size >> 20,
@@ -62,6 +80,14 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
             made.digest
         )
     })
+}
+
+/// Where `init` and the lab download from.
+pub(super) fn source(from: Option<&str>) -> Source {
+    // Not clap's `env`: with that, a mirror in the environment would conflict with --file and --bundle.
+    let mirror = std::env::var("KHACTL_MIRROR").ok();
+    let mirror = mirror.as_deref().filter(|mirror| !mirror.is_empty());
+    Source::of(from.or(mirror))
 }
 
 /// Downloads a bundle for this host straight into its directory.
@@ -80,11 +106,8 @@ pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> R
             Contents::ControlPlane { etcd },
         )
     };
-    // Not clap's `env`: with that, a mirror in the environment would conflict with --file and --bundle.
-    let mirror = std::env::var("KHACTL_MIRROR").ok();
-    let mirror = mirror.as_deref().filter(|mirror| !mirror.is_empty());
-    let from = from.or(mirror);
-    let (source, upstream) = (Source::of(from), from.is_none());
+    let source = source(from);
+    let upstream = source == Source::Upstream;
     let options = BundleOptions {
         kubernetes: bundle.kubernetes.clone(),
         contents,

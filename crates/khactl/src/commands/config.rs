@@ -88,7 +88,7 @@ pub(super) async fn run(
 }
 
 fn init(args: &ConfigInitArgs, output: Output) -> Result<(), Failure> {
-    let yaml = new_spec::generate(&args.vip, &args.spec)?.yaml;
+    let yaml = new_spec::generate(&args.vip, &args.spec, None)?.yaml;
     match output.format {
         Format::Table | Format::Yaml => bytes(yaml.as_bytes()),
         Format::Json => output.show(&json!({"spec": yaml}), String::new),

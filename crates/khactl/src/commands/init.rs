@@ -10,17 +10,21 @@ use khactl_proto::v1::{
     Finding, InitRequest, InitWithCaRequest, PreflightRequest, ReadConfigRequest,
 };
 
-use crate::cli::{Format, InitArgs};
+use crate::cli::{DEFAULT_KUBERNETES, Format, InitArgs};
 use crate::commands::new_spec::{self, NewSpec};
 use crate::commands::{backup, bundle, input, operation, spec_file};
 use crate::connection::Agent;
 use crate::failure::Failure;
-use crate::output::{Output, line};
+use crate::output::{Output, line, warn};
 use crate::refusal::failure;
 
 const CHECKING: &str = "check this host";
 /// The preflight checks that `init` also enforces, and that do not depend on the bundle.
 const EARLY_CHECKS: [&str; 4] = ["spec", "vip", "address", "ports"];
+
+/// Shown before the download, while another choice costs nothing.
+const OLD_DEFAULT: &str = "the default Kubernetes is the newest that khactl has been tested with, but is past its end of life; \
+    for a supported release, press Ctrl-C and add `--kubernetes stable`";
 
 const ADD_NODES: &str = "
 To add a node, run this here, and then run the command that it prints on the node:
@@ -47,7 +51,7 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
     let (spec_yaml, file) = if let Some(path) = &args.file {
         spec_file::read(path)?
     } else {
-        let spec = new_spec::generate(&args.vip, &args.spec)?;
+        let spec = new_spec::generate(&args.vip, &args.spec, args.from.as_deref())?;
         provide_bundle(agent, args, &spec, output).await?;
         (spec.yaml, new_spec::FILE.to_owned())
     };
@@ -130,6 +134,12 @@ async fn provide_bundle(
         .await
         .map_err(|status| failure(agent, CHECKING, &status))?;
     refuse_blocking(&checked.get_ref().findings)?;
+    if !spec.bundle.present
+        && spec.bundle.kubernetes == DEFAULT_KUBERNETES
+        && output.format == Format::Table
+    {
+        warn(OLD_DEFAULT);
+    }
     missing
         .into_iter()
         .try_for_each(|wanted| bundle::download(wanted, args.from.as_deref(), output))

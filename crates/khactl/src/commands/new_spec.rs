@@ -5,17 +5,20 @@ mod nodes;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use khactl_bundle::{BundleError, Imported, MANIFEST, Manifest, Store, host_arch};
+use khactl_bundle::{BundleError, Imported, MANIFEST, Manifest, Source, Store, host_arch};
 use khactl_errors::{chain, codes};
-use khactl_model::spec::{ClusterSpec, RECOMMENDED_SECURITY};
+use khactl_model::spec::{ClusterSpec, KubernetesVersion, RECOMMENDED_SECURITY};
 
-use crate::cli::{DEFAULT_ETCD, NewSpecArgs, Vip};
+use crate::cli::{NewSpecArgs, Vip, requested_minor};
+use crate::commands::bundle::{source, versions};
 use crate::commands::input;
 use crate::failure::Failure;
 
 /// Stands for the file name in messages.
 pub(super) const FILE: &str = "generated spec";
 const CONTEXT: &str = "generate the spec";
+/// Recorded for plain binaries without `--etcd`. A newer version would enable flags and upgrades that they may not support.
+const UNDECLARED_ETCD: &str = "3.5.30";
 
 /// A generated spec and the bundles that it names.
 pub(super) struct NewSpec {
@@ -34,8 +37,12 @@ pub(super) struct Bundle {
     pub(super) present: bool,
 }
 
-/// Reads the bundle's manifest or the store, and changes nothing.
-pub(super) fn generate(vips: &[Vip], args: &NewSpecArgs) -> Result<NewSpec, Failure> {
+/// Reads the bundle's manifest or the store, may ask the source `from` for a release, and changes nothing.
+pub(super) fn generate(
+    vips: &[Vip],
+    args: &NewSpecArgs,
+    from: Option<&str>,
+) -> Result<NewSpec, Failure> {
     let ipv4 = vips.iter().filter(|vip| vip.address().is_ipv4()).count();
     if ipv4 > 1 || vips.len() - ipv4 > 1 {
         return Err(Failure::usage(
@@ -45,11 +52,7 @@ pub(super) fn generate(vips: &[Vip], args: &NewSpecArgs) -> Result<NewSpec, Fail
     let bundle = if let Some(directory) = &args.bundle {
         named(directory, false)?
     } else {
-        stored_or_new(
-            &args.store,
-            &args.kubernetes.to_string(),
-            args.etcd.as_deref(),
-        )?
+        stored_or_new(&args.store, &args.kubernetes, args.etcd.as_deref(), from)?
     };
     let node_bundle = match &args.node_bundle {
         Some(directory) => Some(named(directory, true)?),
@@ -105,9 +108,26 @@ pub(super) fn stored_or_new(
     store: &Path,
     kubernetes: &str,
     etcd: Option<&str>,
+    from: Option<&str>,
 ) -> Result<Bundle, Failure> {
     let (store, stored) = listed(store)?;
-    Ok(choose(&store, &stored, kubernetes, etcd))
+    let source = source(from);
+    let kubernetes =
+        match requested_minor(kubernetes).and_then(|minor| newest_stored(&stored, minor)) {
+            Some(version) => version.to_string(),
+            None => versions::kubernetes(kubernetes, &source)?,
+        };
+    Ok(choose(&store, &stored, &kubernetes, etcd, &source))
+}
+
+/// It takes precedence over the source, so that `init` resumes offline, and after upstream has published another patch release.
+fn newest_stored(stored: &[Imported], minor: u16) -> Option<KubernetesVersion> {
+    stored
+        .iter()
+        .filter(|bundle| !bundle.is_for_nodes() && bundle.arch == host_arch())
+        .filter_map(|bundle| KubernetesVersion::parse(&bundle.kubernetes))
+        .filter(|version| version.minor == minor)
+        .max()
 }
 
 /// The store's absolute path, and its bundles.
@@ -155,7 +175,13 @@ fn named(directory: &Path, for_nodes: bool) -> Result<Bundle, Failure> {
 }
 
 /// A stored bundle with these versions, or the path for a new one. A rerun makes the same choice, so that `init` resumes.
-fn choose(store: &Path, stored: &[Imported], kubernetes: &str, etcd: Option<&str>) -> Bundle {
+fn choose(
+    store: &Path,
+    stored: &[Imported],
+    kubernetes: &str,
+    etcd: Option<&str>,
+    source: &Source,
+) -> Bundle {
     let usual = store.join(kubernetes);
     let matching = stored
         .iter()
@@ -163,7 +189,8 @@ fn choose(store: &Path, stored: &[Imported], kubernetes: &str, etcd: Option<&str
         .filter(|bundle| bundle.kubernetes == kubernetes && bundle.arch == host_arch())
         .filter(|bundle| etcd.is_none_or(|etcd| bundle.etcd.trim_start_matches('v') == etcd))
         .min_by_key(|bundle| bundle.path != usual);
-    let etcd = etcd.unwrap_or(DEFAULT_ETCD);
+    let fitting = versions::etcd(kubernetes, source);
+    let etcd = etcd.or(fitting.as_deref()).unwrap_or(UNDECLARED_ETCD);
     let path = match matching {
         Some(bundle) => bundle.path.clone(),
         None if stored.iter().any(|bundle| bundle.path == usual) => {
@@ -362,7 +389,8 @@ mod tests {
                 "3.6.7",
                 false,
             ),
-            ("v1.33.4", None, "v1.33.4", DEFAULT_ETCD, false),
+            ("v1.33.4", None, "v1.33.4", "3.5.33", false),
+            ("v1.37.4", None, "v1.37.4", "3.6.14", false),
         ] {
             let expected = Bundle {
                 path: store.join(name),
@@ -370,7 +398,10 @@ mod tests {
                 etcd: etcd.into(),
                 present,
             };
-            assert_eq!(choose(store, &stored, kubernetes, asked), expected);
+            assert_eq!(
+                choose(store, &stored, kubernetes, asked, &Source::Upstream),
+                expected
+            );
         }
     }
 }

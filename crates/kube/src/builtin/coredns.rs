@@ -1,5 +1,6 @@
 //! CoreDNS behind the `kube-dns` Service.
 
+use khactl_model::releases::Minor;
 use khactl_model::spec::{ClusterSpec, CorednsSpec, IMAGE_REPOSITORY, KubernetesVersion};
 use serde_json::{Value, json};
 
@@ -11,20 +12,6 @@ use super::{
 const NAME: &str = "coredns";
 /// A label that differs between two versions of the Pod template.
 const TEMPLATE: &str = "khactl.io/template";
-
-/// The version that kubeadm installs, from the given Kubernetes minor on.
-const VERSIONS: [(u16, &str); 9] = [
-    (35, "v1.13.1"),
-    (34, "v1.12.1"),
-    (33, "v1.12.0"),
-    (31, "v1.11.3"),
-    (29, "v1.11.1"),
-    (27, "v1.10.1"),
-    (25, "v1.9.3"),
-    (23, "v1.8.6"),
-    (22, "v1.8.4"),
-];
-const OLDEST: &str = "v1.8.0";
 
 pub(super) fn objects(
     inputs: &Inputs<'_>,
@@ -105,8 +92,7 @@ fn spread(template: &mut Value) {
 
 /// As in kubeadm, a mirror holds the image without the extra `coredns/`.
 fn image(spec: &ClusterSpec, version: KubernetesVersion) -> String {
-    let known = VERSIONS.iter().find(|(minor, _)| since(version, *minor));
-    let tag = known.map_or(OLDEST, |(_, tag)| tag);
+    let tag = Minor::nearest(version).coredns;
     match spec.addons.repository() {
         IMAGE_REPOSITORY => format!("{IMAGE_REPOSITORY}/coredns/coredns:{tag}"),
         mirror => format!("{mirror}/coredns:{tag}"),

@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use khactl_model::releases::Minor;
 use khactl_model::spec::{ClusterSpec, KubernetesVersion};
 use serde_json::{Value, json};
 
@@ -88,11 +89,7 @@ fn cluster_info(inputs: &Inputs<'_>) -> String {
 }
 
 fn cluster(spec: &ClusterSpec, version: KubernetesVersion) -> String {
-    let api_version = match version.minor {
-        ..22 => "v1beta2",
-        22..31 => "v1beta3",
-        _ => "v1beta4",
-    };
+    let api_version = Minor::nearest(version).kubeadm_api;
     yaml(json!({
         "apiVersion": format!("kubeadm.k8s.io/{api_version}"),
         "kind": "ClusterConfiguration",

@@ -245,7 +245,7 @@ pub(crate) fn kubernetes_version(scalar: Scalar<'_>) -> Result<KubernetesVersion
     /// The oldest release whose arguments are rendered.
     const OLDEST: KubernetesVersion = KubernetesVersion {
         major: 1,
-        minor: 20,
+        minor: crate::releases::KUBERNETES[0].number,
         patch: 0,
     };
     let numbers = scalar.text.strip_prefix(['v', 'V']).unwrap_or(scalar.text);

@@ -50,6 +50,20 @@ impl ClusterSpec {
         without_problems(read)
     }
 
+    /// Reads the fields on a machine outside the hosts' network, without the rules that relate them. A VIP without a prefix gets an
+    /// arbitrary one.
+    pub fn read_fields(text: &str) -> Result<Self, SpecProblems> {
+        let everywhere = ["0.0.0.0/1", "128.0.0.0/1", "::/1", "8000::/1"];
+        let networks = KnownNetworks {
+            active: everywhere
+                .iter()
+                .filter_map(|half| half.parse().ok())
+                .collect(),
+            host: Vec::new(),
+        };
+        without_problems(reading::read(text, networks)).map(|read| read.spec)
+    }
+
     /// Parses a spec from the cluster's log, which the proposing agent has validated. Rules added since then must not leave the cluster
     /// without a spec, so they are enforced only at the next change.
     pub fn parse_stored(text: &str) -> Result<ValidSpec, SpecProblems> {

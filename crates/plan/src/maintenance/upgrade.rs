@@ -6,6 +6,7 @@ mod status;
 use crate::operation::conflicts::is_refused_beside;
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
+use khactl_model::releases::{EtcdMinor, Minor};
 use khactl_model::spec::{ClusterSpec, KubernetesVersion, ProbeAction, Probes};
 use khactl_model::state::{ClusterState, Release, minor_of};
 use khactl_model::status::ClusterStatus;
@@ -21,10 +22,6 @@ pub use status::describe;
 const EMULATION_SINCE: u16 = 32;
 /// The first minor version whose scheduler serves `/readyz`.
 const SCHEDULER_READYZ_SINCE: u16 = 31;
-/// The newest minor version whose flags khactl has been checked against.
-const KUBERNETES_NEWEST: u16 = 36;
-/// For an etcd minor version, the oldest patch release of the one before that may be upgraded to it.
-const ETCD_FROM: [(u32, u32); 2] = [(6, 32), (7, 11)];
 /// The maximum number of Nodes that a message lists.
 const NODES_NAMED: usize = 10;
 
@@ -109,10 +106,6 @@ pub fn plan(from: Release, to: Release, evidence: &Evidence<'_>) -> UpgradePlan 
             "the minor versions of etcd and Kubernetes both change; to keep the Kubernetes step reversible, upgrade etcd alone first",
         ),
         (
-            new.minor > KUBERNETES_NEWEST,
-            "this Kubernetes version is newer than any that this khactl knows the flags of",
-        ),
-        (
             servers.count() < 2 || evidence.status.hosts.len() < 3,
             "the API is unavailable during some restarts, because the cluster has fewer than three hosts or only one API server",
         ),
@@ -123,6 +116,12 @@ pub fn plan(from: Release, to: Release, evidence: &Evidence<'_>) -> UpgradePlan 
             .filter(|(holds, _)| *holds)
             .map(|(_, text)| text.to_owned()),
     );
+    if let Some(needs) = Minor::nearest(new).nodes
+        && Minor::nearest(old).nodes != Some(needs)
+    {
+        plan.warnings
+            .push(format!("check the nodes first: kubelets of {new} {needs}"));
+    }
     plan.steps = steps(&plan, evidence.spec.backup.is_some(), minor, etcd_minor);
     plan
 }
@@ -210,11 +209,11 @@ fn etcd_skew(from: &str, to: &str) -> Option<String> {
             old + 1
         ));
     }
-    let (_, least) = ETCD_FROM
-        .into_iter()
-        .find(|(minor, least)| new > old && *minor == new && patch < *least)?;
+    let least = EtcdMinor::of(3, old)
+        .map(|row| row.upgradable)
+        .filter(|least| new > old && patch < *least)?;
     Some(format!(
-        "etcd 3.{new} requires every member to run 3.{old}.{least} or later first, and they run {from}"
+        "etcd 3.{new} requires every member to run 3.{old}.{least} or later first, and they run {from}; create this bundle with such a release as `--etcd`"
     ))
 }
 

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use khactl_model::AGENT_PORT;
 use khactl_model::nodes::{Desired, NetworkConfig, NodeConfig, Peer, Trust, overlay_address};
+use khactl_model::releases::Minor;
 use khactl_model::spec::{AddressPrefix, ClusterSpec, Endpoint};
 use khactl_model::state::{ClusterState, Host, Key, Role};
 use serde::Serialize;
@@ -11,17 +12,14 @@ use serde::Serialize;
 use super::{has_builtin_network, members_run_kubelets, taints};
 use crate::digest::sha256_hex;
 
-/// Changing it drains every node of every cluster, because it is part of [`NodeConfig::id`].
-const PAUSE_IMAGE: &str = "pause:3.10";
-
 fn id_of(value: &impl Serialize) -> String {
     let mut id = sha256_hex(&serde_json::to_vec(value).expect("it has only text keys"));
     id.truncate(32);
     id
 }
 
-/// What the spec asks of containerd and the kubelet, given the digest of its node bundle.
-pub fn config(spec: &ClusterSpec, bundle_digest: &str) -> NodeConfig {
+/// What the spec asks of containerd and the kubelet, given the digest and the kubelet version of its node bundle.
+pub fn config(spec: &ClusterSpec, bundle_digest: &str, version: &str) -> NodeConfig {
     let kubelet = spec.addons.kubelet.as_ref();
     let mut config = NodeConfig {
         id: String::new(),
@@ -31,11 +29,13 @@ pub fn config(spec: &ClusterSpec, bundle_digest: &str) -> NodeConfig {
         kubelet: kubelet
             .map(|kubelet| kubelet.config.clone())
             .unwrap_or_default(),
-        pause_image: format!("{}/{PAUSE_IMAGE}", spec.addons.repository()),
+        pause_image: spec.addons.repository().to_owned(),
     };
     let mut canonical = serde_json::json!(config);
     canonical.sort_all_objects();
     config.id = id_of(&canonical);
+    // The tag is not part of the ID, so that a khactl with another table of releases drains no node.
+    config.pause_image = Minor::nearest_to(version).pause_image(spec.addons.repository());
     config
 }
 

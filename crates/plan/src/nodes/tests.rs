@@ -70,7 +70,7 @@ fn a_member_without_a_kubelet_gets_only_the_network() {
         spec("controlPlane: none", "endpoint: api.example.org"),
         cluster(),
     );
-    let common = Common::new(&spec, &state, Some(config(&spec, "digest")));
+    let common = Common::new(&spec, &state, Some(config(&spec, "digest", "v1.34.3")));
     let all = ["cp1", "n1", "n2"].map(|name| assignment(&spec, &state, name));
     let member = common.desired(&all[0]);
     assert!(member.config.is_none() && common.desired(&all[1]).config.is_some());
@@ -92,7 +92,7 @@ fn a_member_without_a_kubelet_gets_only_the_network() {
 #[test]
 fn a_turn_reaches_only_its_node_and_never_reboots_a_member() {
     let (spec, mut state) = (spec("", ""), cluster());
-    let common = Common::new(&spec, &state, Some(config(&spec, "digest")));
+    let common = Common::new(&spec, &state, Some(config(&spec, "digest", "v1.34.3")));
     let ids =
         |state: &ClusterState| ["n1", "n2"].map(|name| common.id(&assignment(&spec, state, name)));
     let before = ids(&state);
@@ -123,7 +123,8 @@ fn a_turn_reaches_only_its_node_and_never_reboots_a_member() {
 
 #[test]
 fn only_the_bundle_and_the_kubelet_settings_cause_a_rollout() {
-    let id = |nodes: &str, rest: &str, digest: &str| config(&spec(nodes, rest), digest).id;
+    let id =
+        |nodes: &str, rest: &str, digest: &str| config(&spec(nodes, rest), digest, "v1.34.3").id;
     let plain = id("", "", "a");
     assert_eq!(
         plain,
@@ -133,6 +134,9 @@ fn only_the_bundle_and_the_kubelet_settings_cause_a_rollout() {
             "a"
         )
     );
+    let older = config(&spec("", ""), "a", "v1.33.4");
+    assert_eq!(older.pause_image, "registry.k8s.io/pause:3.10");
+    assert_eq!(older.id, plain);
     assert_ne!(plain, id("", "", "b"));
     assert_ne!(
         plain,

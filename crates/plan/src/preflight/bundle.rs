@@ -3,22 +3,15 @@
 
 use khactl_errors::codes;
 use khactl_model::preflight::BundleVersions;
+use khactl_model::releases::{ETCD, EtcdMinor};
 
 use super::{Finding, Level};
-use crate::version::{Release, numbers, plain};
+use crate::version::{numbers, plain};
 
 const CHECK: &str = "versions";
 
-/// Members join as learners, which came with 3.4.
-const ETCD_OLDEST: (u32, u32) = (3, 4);
-/// The newest minor version whose flags khactl knows.
-const ETCD_NEWEST: (u32, u32) = (3, 7);
-/// 3.5.0 to 3.5.2 may become inconsistent when they are killed under load; upstream's notice asks for 3.5.3.
-const ETCD_BAD_PATCH_MAX: u32 = 2;
-/// The oldest recommended patch release of each minor version. docs/bundles.md lists the bugs.
-const ETCD_RECOMMENDED: [Release; 2] = [(3, 5, 26), (3, 6, 6)];
-/// The first patch releases whose watch progress notifications an API server trusts.
-const ETCD_WATCH_PROGRESS: [Release; 2] = [(3, 4, 31), (3, 5, 13)];
+const ETCD_OLDEST: (u32, u32) = (3, ETCD[0].number);
+const ETCD_NEWEST: (u32, u32) = (3, ETCD[ETCD.len() - 1].number);
 const USE_NEWEST_PATCH: &str =
     "create the bundle with the newest etcd patch release: `khactl bundle create`";
 
@@ -73,7 +66,7 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
         ));
     }
     let bad = version.is_some_and(|(major, minor, patch)| {
-        (major, minor) == (3, 5) && patch <= ETCD_BAD_PATCH_MAX
+        EtcdMinor::of(major, minor).is_some_and(|row| patch < row.consistent)
     });
     bad.then(|| {
         Finding::new(
@@ -92,22 +85,22 @@ fn outdated_patch(bundle: &BundleVersions) -> impl Iterator<Item = Finding> {
     let BundleVersions {
         directory, etcd, ..
     } = bundle;
+    let row = numbers(etcd).and_then(|(major, minor, _)| EtcdMinor::of(major, minor));
     let rules = [
         (
             codes::ETCD_KNOWN_BUGS,
-            ETCD_RECOMMENDED,
-            "has known bugs in joining, recovery or defragmentation",
+            row.map(|row| row.recommended),
+            "has known bugs or vulnerabilities",
         ),
         (
             codes::ETCD_LACKS_WATCH_PROGRESS,
-            ETCD_WATCH_PROGRESS,
+            row.map(|row| row.watch_progress),
             "keeps API servers from serving consistent reads from their cache",
         ),
     ];
     rules.into_iter().filter_map(move |(code, fixed, effect)| {
-        let found = numbers(etcd)?;
-        let fixes = |fix: &Release| (fix.0, fix.1) == (found.0, found.1) && found < *fix;
-        let (major, minor, patch) = fixed.into_iter().find(fixes)?;
+        let (major, minor, found) = numbers(etcd)?;
+        let patch = fixed.filter(|patch| found < *patch)?;
         let text = format!(
             "the bundle {directory} contains etcd {etcd}, which {effect}; {major}.{minor}.{patch} fixes that"
         );
@@ -169,19 +162,19 @@ mod tests {
         let [bad, bugs, progress] =
             ["KHA1152", "KHA1171", "KHA1172"].map(|code| (Level::Warning, code));
         for (etcd, expected) in [
-            ("3.5.26", fine),
-            ("v3.6.6", fine),
+            ("3.5.33", fine),
+            ("v3.6.14", fine),
             ("3.4.31", fine),
             ("v3.6.0-rc.1", &[bugs]),
-            ("3.6.5", &[bugs]),
-            ("3.5.25", &[bugs]),
+            ("3.6.13", &[bugs]),
+            ("3.5.32", &[bugs]),
             ("3.5.13", &[bugs]),
             ("3.5.12", &[bugs, progress]),
             ("3.5.3", &[bugs, progress]),
             ("3.5.2", &[bad, bugs, progress]),
             ("3.4.30", &[progress]),
             ("3.3.27", &[(Level::Blocking, "KHA1151")]),
-            ("3.7.0", fine),
+            ("3.7.1", fine),
             ("3.8.0", &[(Level::Blocking, "KHA1154")]),
             ("none", &[(Level::Blocking, "KHA1151")]),
         ] {
@@ -191,8 +184,16 @@ mod tests {
     }
 
     #[test]
+    fn every_default_etcd_passes() {
+        for row in khactl_model::releases::KUBERNETES {
+            let found = check(&bundle(row.etcd, "1.30.1"));
+            assert_eq!(levels_and_codes(&found), [(Level::Fine, "")], "{row:?}");
+        }
+    }
+
+    #[test]
     fn a_binary_of_another_release_is_reported_except_kubectl() {
-        let found = check(&bundle("3.5.30", "v1.29.9"));
+        let found = check(&bundle("3.5.33", "v1.29.9"));
         assert!(
             found[0]
                 .finding

@@ -104,6 +104,13 @@ fn a_lost_host_and_a_lost_quorum_reach_clients_and_every_kind_of_monitoring() {
         advisories.any(|found| found.code == "KHA3401" && found.host == "cp3")
     });
     drop(taken);
+
+    cluster.step("the end of life is an advisory, and raises no alert");
+    cluster.await_status("the end of life is reported", |status| {
+        status.advisories.iter().any(|it| it.code == "KHA1173")
+            && status.problems.iter().all(|it| it.code != "KHA1173")
+    });
+    assert!(!webhook.firing().concat().contains("KHA1173"));
     until("cp3 serves its port", SOON, || {
         (local("cp3", "readyz") == 200).then_some(())
     });

@@ -77,7 +77,7 @@ pub(super) fn boot(name: &str, options: LabOptions, output: Output) -> Result<La
 
 /// The cached bundle of the default Kubernetes release; downloads it if there is none.
 fn default_bundle(output: Output) -> Result<PathBuf, Failure> {
-    let chosen = new_spec::stored_or_new(&cache()?.join(STORE), DEFAULT_KUBERNETES, None)?;
+    let chosen = new_spec::stored_or_new(&cache()?.join(STORE), DEFAULT_KUBERNETES, None, None)?;
     if !chosen.present {
         bundle::download(&chosen, None, output)?;
     }

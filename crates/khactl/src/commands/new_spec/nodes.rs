@@ -45,7 +45,7 @@ mod tests {
 
     use khactl_bundle::MANIFEST;
     use khactl_errors::codes;
-    use khactl_model::spec::{ClusterSpec, ControlPlaneNodes, KubernetesVersion, PodNetwork};
+    use khactl_model::spec::{ClusterSpec, ControlPlaneNodes, PodNetwork};
 
     use super::*;
     use crate::cli::{NewSpecArgs, Vip};
@@ -67,7 +67,7 @@ mod tests {
         let generated = |bundle: Option<&Path>, node_bundle: Option<&Path>| {
             let args = NewSpecArgs {
                 name: "prod".to_owned(),
-                kubernetes: KubernetesVersion::parse("v1.34.3").unwrap(),
+                kubernetes: "v1.34.3".to_owned(),
                 etcd: None,
                 bundle: bundle.map(Path::to_owned),
                 store: dir.path().to_owned(),
@@ -75,7 +75,11 @@ mod tests {
                 nodes: true,
                 node_bundle: node_bundle.map(Path::to_owned),
             };
-            generate(&[Vip::Prefixed("10.77.0.100/24".parse().unwrap())], &args)
+            generate(
+                &[Vip::Prefixed("10.77.0.100/24".parse().unwrap())],
+                &args,
+                None,
+            )
         };
         let spec = ClusterSpec::parse(&generated(None, None).unwrap().yaml).unwrap();
         let nodes = spec.nodes.as_ref().unwrap();

@@ -1,0 +1,60 @@
+//! Choosing a release and listing its images, without an agent or a network.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+/// The command's output, or its error message.
+fn khactl(directory: &Path, line: &str) -> Result<String, String> {
+    let output = Command::new(env!("CARGO_BIN_EXE_khactl"))
+        .args(line.split(' '))
+        .env("KHACTL_MIRROR", "source")
+        .current_dir(directory)
+        .output()
+        .unwrap();
+    if output.status.success() {
+        Ok(String::from_utf8(output.stdout).unwrap())
+    } else {
+        Err(String::from_utf8(output.stderr).unwrap())
+    }
+}
+
+fn write_manifest(directory: &Path, kubernetes: &str) {
+    let manifest = serde_json::json!({
+        "kubernetes": kubernetes, "etcd": "3.6.12", "arch": khactl_bundle::host_arch(), "programs": {},
+    });
+    fs::create_dir_all(directory).unwrap();
+    fs::write(directory.join("manifest.json"), manifest.to_string()).unwrap();
+}
+
+#[test]
+fn a_minor_version_is_resolved_and_its_images_are_listed() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path();
+    let init = "config init --vip 10.77.0.100 --nodes --store store --kubernetes v1.36";
+    assert!(khactl(dir, init).unwrap_err().contains("KHA1215"));
+    let plain = khactl(dir, "bundle create --kubernetes v1.36.1 --from .");
+    assert!(plain.unwrap_err().contains("--etcd is required"));
+
+    write_manifest(&dir.join("source"), "v1.36.11");
+    let spec = khactl(dir, init).unwrap();
+    assert!(
+        spec.contains("--kubernetes v1.36.11 --etcd 3.6.12"),
+        "{spec}"
+    );
+
+    for version in ["v1.36.9", "v1.36.10", "v1.37.0"] {
+        write_manifest(&dir.join("store").join(version), version);
+    }
+    fs::write(dir.join("spec"), khactl(dir, init).unwrap()).unwrap();
+    let images = || khactl(dir, "bundle images -f spec");
+    assert_eq!(
+        images().unwrap(),
+        "registry.k8s.io/coredns/coredns:v1.14.2\nregistry.k8s.io/kube-proxy:v1.36.10\nregistry.k8s.io/pause:3.10.2\n"
+    );
+    write_manifest(&dir.join("store/nodes-v1.36.10"), "v1.35.0");
+    assert!(images().unwrap().ends_with("/pause:3.10.1\n"));
+
+    fs::write(dir.join("spec"), spec.replace("coredns:", "cordns:")).unwrap();
+    assert!(images().unwrap_err().contains("cordns"));
+}
