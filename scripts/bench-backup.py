@@ -4,6 +4,7 @@ import base64
 import http.client
 import json
 import os
+import re
 import shutil
 import ssl
 import statistics
@@ -12,6 +13,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +24,8 @@ ETCDCTL = f"etcdctl --endpoints https://127.0.0.1:2379 --cacert {PKI}/etcd-ca.cr
 QUOTA = (2 * MIB + 1024) << 20
 WRITES_PER_SECOND, WRITERS, LAG_SECONDS = 200, 4, 20
 DEADLINE_SECONDS = 600
+# The manually started components run beside the cluster's own.
+HAND_PORTS = {"kube-apiserver": 16443, "kube-controller-manager": 20257, "kube-scheduler": 20259}
 
 
 def sh(script: str) -> str:
@@ -88,32 +92,50 @@ def fill() -> None:
         batch += 1
 
 
-def command_line(program: str) -> list[str]:
-    pid = sh(f"pgrep -xo {program}").strip()
-    return Path(f"/proc/{pid}/cmdline").read_text().rstrip("\0").split("\0")
+def hand_arguments(program: str) -> list[str]:
+    """The running component's arguments, changed so that it connects only to manually started components."""
+    # The kernel keeps 15 characters of a process name.
+    pid = sh(f"pgrep -xo {program[:15]}").strip()
+    arguments = [f"--secure-port={HAND_PORTS[program]}", "--bind-address=127.0.0.1"]
+    for word in Path(f"/proc/{pid}/cmdline").read_text().rstrip("\0").split("\0")[1:]:
+        flag, _, path = word.partition("=")
+        if flag.endswith("kubeconfig"):
+            copy = WORK / f"{program}.conf"
+            copy.write_text(re.sub(r"server: .*", f"server: https://127.0.0.1:{HAND_PORTS['kube-apiserver']}", Path(path).read_text()))
+            arguments.append(f"{flag}={copy}")
+        elif not flag.startswith(("--etcd-", "--secure-port", "--bind-address")):
+            arguments.append(word)
+    return arguments
 
 
-def restore_by_hand(api_server: list[str]) -> None:
-    """To a ready API server, which has the cluster's arguments but other ports. The cluster idles meanwhile."""
+def start(command: list[str], cleanup: ExitStack) -> None:
+    with open("hand.log", "a", encoding="utf-8") as log:
+        process = cleanup.enter_context(subprocess.Popen(command, stderr=log))
+    cleanup.callback(process.kill)
+
+
+def await_ready(program: str, path: str) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    until(f"{program} is ready", lambda: responds(http.client.HTTPSConnection("127.0.0.1", HAND_PORTS[program], context=context), path))
+
+
+def restore_by_hand(arguments: dict[str, list[str]], cleanup: ExitStack) -> None:
+    """Until all four components are ready, which as in khactl does not require leadership. The cluster idles meanwhile."""
     client, peer = "http://127.0.0.1:12379", "http://127.0.0.1:12380"
     member = f"--name hand --data-dir hand --initial-cluster hand={peer} --initial-advertise-peer-urls {peer}"
     sh("age -d -i key hand.zst.age | zstd -dq > hand.db")
     sh(f"etcdutl snapshot restore hand.db {member} --bump-revision 1000000000 --mark-compacted 2> hand.log")
     etcd = f"etcd {member} --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer} --quota-backend-bytes {QUOTA}"
-    arguments = [word for word in api_server[1:] if not word.startswith(("--etcd-", "--secure-port", "--bind-address"))]
-    arguments += [f"--etcd-servers={client}", "--secure-port=16443", "--bind-address=127.0.0.1"]
-    with open("hand.log", "a", encoding="utf-8") as log:
-        started = [subprocess.Popen(etcd.split(), stderr=log)]
-        try:
-            until("etcd is ready", lambda: responds(http.client.HTTPConnection("127.0.0.1", 12379), "/health"))
-            started.append(subprocess.Popen(["kube-apiserver", *arguments], stderr=log))
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-            until("the API server is ready", lambda: responds(http.client.HTTPSConnection("127.0.0.1", 16443, context=context), "/readyz"))
-        finally:
-            for process in started:
-                process.kill()
-                process.wait()
+    start(etcd.split(), cleanup)
+    until("etcd is ready", lambda: responds(http.client.HTTPConnection("127.0.0.1", 12379), "/health"))
+    start(["kube-apiserver", *arguments["kube-apiserver"], f"--etcd-servers={client}"], cleanup)
+    await_ready("kube-apiserver", "/readyz")
+    controllers = ["kube-controller-manager", "kube-scheduler"]
+    for program in controllers:
+        start([program, *arguments[program]], cleanup)
+    for program in controllers:
+        await_ready(program, "/healthz")
 
 
 def responds(connection: http.client.HTTPConnection, path: str) -> bool:
@@ -185,7 +207,8 @@ def main() -> None:
 
     ours, by_hand, peaks = [], [], []
     for _ in range(ROUNDS):
-        by_hand.append(timed(restore_by_hand, command_line("kube-apiserver")))
+        with ExitStack() as cleanup:
+            by_hand.append(timed(restore_by_hand, {program: hand_arguments(program) for program in HAND_PORTS}, cleanup))
         shutil.rmtree("hand")
         os.remove("hand.db")
         peaks.append(peak_rss_mib())

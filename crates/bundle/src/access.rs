@@ -2,22 +2,13 @@
 //!
 //! Only this module reads the environment, once per bundle.
 
+mod proxy;
+
 use rustls::pki_types::CertificateDer;
-use ureq::http::Uri;
-use ureq::{Proxy, ProxyProtocol};
+use ureq::Proxy;
 
 use crate::error::BundleError;
 use crate::source::Source;
-
-/// The variables from which ureq reads a proxy. The first valid one wins.
-const PROXY_VARIABLES: [&str; 6] = [
-    "ALL_PROXY",
-    "all_proxy",
-    "HTTPS_PROXY",
-    "https_proxy",
-    "HTTP_PROXY",
-    "http_proxy",
-];
 
 /// Connection settings for a download site. The default trusts no CA, which suffices for a directory or plain HTTP.
 #[derive(Debug, Clone, Default)]
@@ -36,18 +27,7 @@ impl Access {
         if matches!(source, Source::Directory(_)) {
             return Ok(Self::default());
         }
-        let setting = PROXY_VARIABLES
-            .into_iter()
-            .find(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
-        let found = Proxy::try_from_env();
-        let proxy = if found
-            .as_ref()
-            .is_some_and(|proxy| bypasses_proxy(proxy, source))
-        {
-            found
-        } else {
-            usable(found, setting)?
-        };
+        let proxy = proxy::choose(source, |name| std::env::var(name).ok())?;
         Ok(Self {
             // A missing trust store is reported at the handshake.
             cas: rustls_native_certs::load_native_certs().certs,
@@ -68,35 +48,8 @@ impl Access {
     /// # Errors
     /// [`BundleError::Argument`] if the proxy is invalid or unsupported.
     pub fn through(mut self, proxy: &str) -> Result<Self, BundleError> {
-        self.proxy = usable(Proxy::new(proxy).ok(), Some("the proxy"))?;
+        self.proxy = Some(proxy::parse("the proxy", proxy, &[])?);
         Ok(self)
-    }
-}
-
-/// Whether `NO_PROXY` matches the mirror.
-fn bypasses_proxy(proxy: &Proxy, source: &Source) -> bool {
-    let Source::Mirror(site) = source else {
-        return false;
-    };
-    let site = site.parse::<Uri>();
-    site.is_ok_and(|site| proxy.is_no_proxy(&site))
-}
-
-/// Validates the proxy. Errors omit its URL, which may contain a password.
-fn usable(
-    proxy: Option<Proxy>,
-    setting: Option<&'static str>,
-) -> Result<Option<Proxy>, BundleError> {
-    let refused = |value: &str| BundleError::Argument {
-        what: setting.unwrap_or("the proxy"),
-        value: value.to_owned(),
-        advice: "write it as http://proxy.example.org:3128; the proxy has to allow CONNECT",
-    };
-    match proxy.as_ref().map(Proxy::protocol) {
-        Some(ProxyProtocol::Http | ProxyProtocol::Https) => Ok(proxy),
-        Some(other) => Err(refused(&other.to_string())),
-        None if setting.is_some() => Err(refused("…")),
-        None => Ok(None),
     }
 }
 
@@ -116,7 +69,6 @@ mod tests {
             assert_eq!(error.code(), "KHA1201", "{proxy}");
             assert!(!error.to_string().contains("secret"), "{error}");
         }
-        assert!(usable(None, None).unwrap().is_none());
     }
 
     #[test]

@@ -7,7 +7,12 @@
       joined=false
       [ ! -f /etc/kubernetes/kubelet.conf ] || [ -f /etc/kubernetes/bootstrap-kubelet.conf ] || joined=true
       [ ! -f /etc/kubernetes/kubelet.conf ] || [ ! -e /var/lib/kubelet/pki/kubelet-client-current.pem ] || joined=true
-      printf '{"joined": %s, "machine": "%s", "swaps": %s, "addresses": "%s"}' "$joined" "$(uname -m)" \
+      # The exit status would not tell an expired certificate from a missing openssl.
+      case "$joined $(openssl x509 -checkend 0 -noout -in /var/lib/kubelet/pki/kubelet-client-current.pem 2>/dev/null)" in
+        "true Certificate will expire") expired=true ;;
+        *) expired=false ;;
+      esac
+      printf '{"joined": %s, "expired": %s, "machine": "%s", "swaps": %s, "addresses": "%s"}' "$joined" "$expired" "$(uname -m)" \
         "$(tail -n +2 /proc/swaps | wc -l)" "$(ip -o address | awk '{ printf " %s", $4 }')"
   register: khactl_node_inspection
   changed_when: false
@@ -31,6 +36,11 @@
       problem: "needs khactl_kubernetes_version, such as v1.34.3: set it for the group all"
     - holds: "{{ (' ' ~ khactl_address ~ '/') in khactl_node_facts.addresses }}"
       problem: "has no address {{ khactl_address }}: set khactl_address to one of its own"
+    - holds: "{{ not khactl_node_second_address or ((' ' ~ khactl_node_second_address ~ '/') in khactl_node_facts.addresses
+        and (':' in khactl_node_second_address) != (':' in khactl_address)
+        and khactl_node_second_address not in khactl_vip_addresses | default([]) | map('regex_replace', '/.*', '') | list) }}"
+      problem: "cannot use {{ khactl_node_second_address }}: set khactl_node_second_address to its own address in the other IP family
+        than {{ khactl_address }}, as `ip address` prints it"
     - holds: "{{ khactl_node_names | select('equalto', khactl_host_name) | list | length == 1 }}"
       problem: "shares the name {{ khactl_host_name }} with another host: set khactl_host_name"
     - holds: "{{ khactl_node_facts.joined or khactl_node_facts.swaps == 0 or 'Swap' in khactl_node_ignore_preflight_errors }}"

@@ -65,6 +65,40 @@
       failed_when: false
       no_log: true
       when: not khactl_node_facts.joined
+
+    # Unlike a second kubeadm join, this keeps the kubelet's configuration and works while the Node still counts as Ready.
+    - name: Replace the kubelet's expired certificate
+      ansible.builtin.command:
+        argv:
+          - sh
+          - -ec
+          - |
+            read -r token
+            server=$(awk '$1 == "server:" { print $2; exit }' /etc/kubernetes/kubelet.conf)
+            bootstrap=/etc/kubernetes/bootstrap-kubelet.conf
+            trap 'rm -f "$bootstrap"' EXIT
+            install -m 0600 /dev/null "$bootstrap"
+            cat >"$bootstrap" <<END
+            apiVersion: v1
+            kind: Config
+            clusters:
+            - name: cluster
+              cluster:
+                server: $server
+                certificate-authority-data: $(base64 -w0 /etc/kubernetes/pki/ca.crt)
+            users: [{name: bootstrap, user: {token: "$token"}}]
+            contexts: [{name: bootstrap, context: {cluster: cluster, user: bootstrap}}]
+            current-context: bootstrap
+            END
+            systemctl restart kubelet.service
+            timeout "$0" sh -c 'until openssl x509 -checkend 0 -noout -in /var/lib/kubelet/pki/kubelet-client-current.pem; do sleep 1; done'
+          - "{{ khactl_timeout_seconds }}"
+        stdin: "{{ khactl_node_created.token }}"
+      register: khactl_node_renewal
+      changed_when: true
+      failed_when: false
+      no_log: true
+      when: khactl_node_facts.expired
   always:
     - name: Revoke the token
       ansible.builtin.command:
@@ -73,6 +107,13 @@
       changed_when: true
       run_once: true
       when: khactl_node_token.rc | default(1) == 0
+
+- name: Require a new certificate
+  ansible.builtin.assert:
+    that: khactl_node_renewal.rc | default(1) == 0
+    fail_msg: "the kubelet's certificate has expired, and it got no new one: check the host's clock, and see journalctl -u kubelet"
+    quiet: true
+  when: khactl_node_renewal is not skipped
 
 - name: Show why a host could not join
   ansible.builtin.assert:

@@ -10,7 +10,7 @@
 
 - name: Join the cluster
   ansible.builtin.include_tasks: join.yml
-  when: khactl_node_joining | length > 0
+  when: (khactl_node_joining + khactl_node_renewing) | length > 0
 
 - name: Label the control-plane nodes
   ansible.builtin.include_tasks: label.yml

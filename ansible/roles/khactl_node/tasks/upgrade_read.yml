@@ -16,5 +16,6 @@
       ready: "{{ khactl_node_fields[2] == 'True' }}"
       cordoned: "{{ khactl_node_fields[3] == 'true' }}"
       mark: "{{ khactl_node_fields[4] }}"
+      runtime: "{{ khactl_node_fields[5] }}"
   vars:
     khactl_node_fields: "{{ (khactl_node_read.stdout_lines | select('match', 'node[|]') | last).split('|') }}"

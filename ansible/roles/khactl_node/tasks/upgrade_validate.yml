@@ -22,6 +22,10 @@
         {{ khactl_node_cluster.kubernetes_version }}"
     - holds: "{{ 'path=/usr/local/bin/kubelet ' in khactl_node_installation.stdout }}"
       problem: "does not run /usr/local/bin/kubelet: upgrade its kubelet the way it was installed, and exclude it with --limit"
+    # Otherwise kubeadm or the kubelet would fail after the drain.
+    - holds: "{{ khactl_kubernetes_version[1:] is version('1.38', '<') or khactl_node_state.runtime is not match('containerd://v?1[.]')
+        or 'ContainerRuntimeVersion' in khactl_node_ignore_preflight_errors }}"
+      problem: "runs {{ khactl_node_state.runtime }}, which is too old for {{ khactl_kubernetes_version }}: install containerd 2 first"
     # With this manifest, kubeadm would also try to upgrade the control plane and the add-ons.
     - holds: "{{ 'static-control-plane' not in khactl_node_installation.stdout }}"
       problem: "has the static Pod /etc/kubernetes/manifests/kube-apiserver.yaml, which khactl does not use: remove it"

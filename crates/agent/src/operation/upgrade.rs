@@ -10,7 +10,7 @@ use khactl_host::files::{self, Attributes};
 use khactl_model::command::{Command, OperationKind, UpgradeCommand};
 use khactl_model::spec::{KubernetesVersion, ValidSpec};
 use khactl_model::state::{Release, Stage, Upgrade, minor_of};
-use khactl_plan::maintenance::upgrade::{kubelet_skew, replacement, unhealthy};
+use khactl_plan::maintenance::upgrade::{check_finalize, kubelet_skew, replacement, unhealthy};
 use khactl_proto::v1;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -21,6 +21,7 @@ use super::progress::Progress;
 use crate::backup::targets::open_targets;
 use crate::backup::{ProgressText, blocking, create, full, io_error};
 use crate::error::{AgentError, host_error};
+use crate::pki::issue;
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
 use crate::state::local_store::SAFETY_BACKUP;
@@ -185,10 +186,11 @@ pub(crate) async fn refuse_newer_kubelets(
 /// Ends the emulation.
 ///
 /// # Errors
-/// No upgrade awaits that, the cluster is unhealthy, or it fails.
+/// No upgrade awaits that, the cluster is unhealthy, clients use an API that would be removed, or it fails.
 pub(crate) async fn finalize(
     member: &Member,
     actor: &str,
+    allow_removed_apis: bool,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
@@ -197,15 +199,23 @@ pub(crate) async fn finalize(
         .barrier()
         .await
         .map_err(|r| r.with_context(CONTEXT))?;
-    let upgrade = member.cluster.state().upgrades.current.clone();
-    if upgrade
-        .as_ref()
-        .is_some_and(|upgrade| upgrade.goal == Stage::Emulated)
+    let state = member.cluster.state();
+    if let Some(upgrade) = &state.upgrades.current
+        && upgrade.goal == Stage::Emulated
     {
         refuse(&unhealthy(
             &cluster_status::of_cluster(member).await,
             OperationKind::Upgrade,
         ))?;
+        let spec = state
+            .readable_spec()
+            .ok_or_else(|| issue::missing_from_state("spec"))?;
+        let metrics = checks::metrics(&member.cluster, &spec).await;
+        let checked = check_finalize(&upgrade.from, &upgrade.to, metrics, allow_removed_apis);
+        refuse(&checked.blockers)?;
+        for warning in &checked.warnings {
+            progress.warn(CHECK, warning).await;
+        }
     }
     let bundle = member
         .cluster

@@ -56,7 +56,8 @@ impl Upgrades for AdminService {
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
         Ok(self.spawn_operation("finalize", |_, sender| async move {
-            upgrade::finalize(&member, &actor, &sender).await
+            let allowed = request.get_ref().allow_removed_apis;
+            Box::pin(upgrade::finalize(&member, &actor, allowed, &sender)).await
         }))
     }
 }

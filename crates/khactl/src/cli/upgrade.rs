@@ -24,7 +24,14 @@ pub enum UpgradeCommand {
     /// Return to the previous binaries, without a restore
     Rollback(UpgradeArgs),
     /// Stop emulating the previous minor version; this cannot be undone
-    Finalize(UpgradeArgs),
+    Finalize {
+        /// Proceed even if clients have used APIs that the new version removes
+        #[arg(long)]
+        allow_removed_apis: bool,
+        /// How to run it
+        #[command(flatten)]
+        args: UpgradeArgs,
+    },
     /// Raise the cluster's feature level once every host runs the new khad; khad cannot be downgraded afterwards
     Features {
         /// Check that every host supports the level, and change nothing

@@ -79,7 +79,10 @@ pub(super) async fn run(
             )
             .await
         }
-        UpgradeCommand::Finalize(args) => {
+        UpgradeCommand::Finalize {
+            allow_removed_apis,
+            args,
+        } => {
             if !args.yes {
                 confirm(
                     "finalize the upgrade",
@@ -91,7 +94,9 @@ pub(super) async fn run(
             operation::follow(
                 "finalize",
                 agent,
-                client.finalize(FinalizeUpgradeRequest {}),
+                client.finalize(FinalizeUpgradeRequest {
+                    allow_removed_apis: *allow_removed_apis,
+                }),
                 args.timeout,
                 output,
             )

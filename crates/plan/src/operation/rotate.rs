@@ -144,7 +144,7 @@ pub fn instructions(keys: &[Key], step: &str) -> String {
             "the new Kubernetes CA signs. Renew the certificates of every kubeconfig and every kubelet that khactl does not run, because the old ones stop working",
         ));
         parts.extend(keys.contains(&Key::ServiceAccount).then_some(
-            "the new service account key signs. Wait an hour until Pods have refreshed their tokens, or restart them, and replace other tokens",
+            "the new service account key signs. Restart the Pods of a network plug-in such as Calico now, because it can keep its token for many hours. Wait an hour until other Pods have refreshed their tokens, or restart them, and replace other tokens",
         ));
     }
     format!("{} (docs/certificates.md)", parts.join("; "))

@@ -7,6 +7,7 @@ use khactl_model::component::ComponentName::{
 use khactl_model::state::Key;
 use khactl_model::status::ClusterStatus;
 use khactl_plan::maintenance::keys::{requested, why_not_rewritten};
+use khactl_plan::operation::{CONFIRM_DROP, instructions};
 
 use crate::fake::FakeCluster;
 
@@ -143,6 +144,14 @@ fn reported(cluster: &FakeCluster, now_ms: i64) -> (String, usize) {
     requested::describe(&mut status, &cluster.state, now_ms);
     let advice = status.problems.into_iter().map(|found| found.advice);
     (advice.collect(), status.advisories.len())
+}
+
+#[test]
+fn the_last_pause_names_the_network_plugin_if_its_token_stops_working() {
+    let names_it = |keys: &[Key]| instructions(keys, CONFIRM_DROP).contains("network plug-in");
+    assert!(names_it(&[Key::ServiceAccount]));
+    assert!(names_it(&[Key::Kubernetes, Key::ServiceAccount]));
+    assert!(!names_it(&[Key::Kubernetes]));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver, KubeCont
 use khactl_model::state::{Release, Stage};
 use khactl_model::status::ClusterStatus;
 use khactl_model::upgrade_plan::UpgradePlan;
-use khactl_plan::maintenance::upgrade::{Evidence, plan, replacement};
+use khactl_plan::maintenance::upgrade::{Evidence, check_finalize, plan, replacement};
 use khactl_plan::{ClusterCx, plan_cluster};
 
 use crate::fake::{FakeCluster, spec};
@@ -57,6 +57,29 @@ fn unsupported_steps_are_refused() {
             "{to:?}: {blockers}"
         );
     }
+}
+
+#[test]
+fn finalizing_is_refused_while_clients_may_use_a_removed_api() {
+    let used = |removal: &str| {
+        format!(
+            r#"apiserver_requested_deprecated_apis{{group="a.io",removed_release="{removal}",resource="things",version="v1beta1"}} 1"#
+        )
+    };
+    let [from, to] = ["v1.33.4", "v1.34.3"].map(|version| release(version, "3.5.30"));
+    for (metrics, cause) in [
+        (Ok(used("1.34")), "things in a.io/v1beta1"),
+        (Err("cp2 does not answer".to_owned()), "cp2"),
+    ] {
+        let refusal = check_finalize(&from, &to, metrics.clone(), false)
+            .blockers
+            .concat();
+        assert!(refusal.contains(cause) && refusal.contains("--allow-removed-apis"));
+        let allowed = check_finalize(&from, &to, metrics, true);
+        assert!(allowed.blockers.is_empty() && allowed.warnings.concat().contains(cause));
+    }
+    let later = check_finalize(&from, &to, Ok(used("1.35")), false);
+    assert!(later.blockers.is_empty() && later.warnings.is_empty());
 }
 
 #[test]

@@ -70,6 +70,8 @@ fn playbooks_join_workers_and_control_plane_nodes() {
         &hosts.sh("cp2", "journalctl --no-pager").ok()
     ));
 
+    an_expired_kubelet_certificate_is_replaced(&hosts, &inventory);
+
     let again = hosts.playbook("site", &inventory, &[]).ok();
     assert!(changed_nothing(&again), "{again}");
     let checked = hosts.playbook("nodes", &inventory, &["--check"]).ok();
@@ -90,6 +92,21 @@ fn playbooks_join_workers_and_control_plane_nodes() {
             "{refused}"
         );
     }
+}
+
+fn an_expired_kubelet_certificate_is_replaced(hosts: &Hosts, inventory: &Path) {
+    let pem = "/var/lib/kubelet/pki/kubelet-client-current.pem";
+    let expire = format!(
+        "set -e; systemctl stop kubelet; openssl pkey -in {pem} -out /run/key; \
+         openssl x509 -in {pem} -signkey /run/key -days -1 -out /run/expired; cat /run/expired /run/key >{pem}"
+    );
+    hosts.sh("cp2", &expire).ok();
+    let printed = hosts.playbook("nodes", inventory, &["-vvv"]).ok();
+    assert!(!shows_a_worker_token(&printed));
+    let verify = format!(
+        "openssl verify -CAfile /etc/kubernetes/pki/ca.crt {pem} && test ! -e /etc/kubernetes/bootstrap-kubelet.conf"
+    );
+    hosts.sh("cp2", &verify).ok();
 }
 
 /// cp1 is the control plane. The second host is the worker, under a Node name that differs from its host name.

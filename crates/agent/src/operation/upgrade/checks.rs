@@ -233,7 +233,7 @@ pub(super) async fn kubelets(member: &Member) -> Result<Vec<(String, String)>, S
 }
 
 /// The metrics of all API servers, because each counts only its own clients.
-async fn metrics(cluster: &Cluster, spec: &ValidSpec) -> Result<String, String> {
+pub(super) async fn metrics(cluster: &Cluster, spec: &ValidSpec) -> Result<String, String> {
     let read = async |host: &Host| {
         let failed = |why: String| {
             format!(
