@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs khactl from its tarball on a system without dpkg, as root: programs, units, users, completions, man
+# Installs khactl from its tarball on a system without dpkg or rpm, as root: programs, units, users, completions, man
 # pages. Run again it upgrades: the agents are restarted and khavip hands the VIP over; the other components are left as they are.
 #
 #   ./install.sh             into /usr/local, units into /etc/systemd/system
@@ -52,9 +52,15 @@ if dpkg-query --search /usr/bin/khad >/dev/null 2>&1; then
   exit 1
 fi
 
+if [ -e /usr/libexec/khactl/stop-host ]; then
+  echo "install: khactl is already installed from the RPM (/usr/bin/khad): run \`rpm --erase khactl\`, then" \
+    "run ./install.sh again; components keep running" >&2
+  exit 1
+fi
+
 # Before anything is replaced: a system may lack what they are linked with.
 usr/bin/khad --version >/dev/null && usr/bin/khavip --version >/dev/null ||
-  { echo "install: the binaries do not run on this system: they need glibc 2.34 and the libstdc++ of GCC 12, or newer; nothing was changed" >&2; exit 1; }
+  { echo "install: the binaries do not run on this system: they need glibc 2.34 or newer; nothing was changed" >&2; exit 1; }
 
 files | while read -r from to; do
   mkdir -p "$(dirname "$to")"
@@ -68,6 +74,13 @@ files | while read -r from to; do
 done
 mkdir -p /etc/khactl /var/log/khactl
 mkdir -p -m 0711 /var/lib/khactl
+./label-bundles || echo "install: cannot label the bundle directories for SELinux" >&2
+# These are the administrator's from now on, and --remove keeps them: a zone may refer to them.
+if [ -d /etc/firewalld/services ]; then
+  for service in usr/lib/firewalld/services/*; do
+    [ -e "/etc/firewalld/services/${service##*/}" ] || install -m 0644 "$service" /etc/firewalld/services/
+  done
+fi
 for user in khactl-etcd khactl-apiserver khactl-controller-manager khactl-scheduler; do
   id "$user" >/dev/null 2>&1 ||
     useradd --system --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin --user-group "$user"

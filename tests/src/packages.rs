@@ -17,6 +17,8 @@ const BUILD: Duration = Duration::from_mins(3);
 pub struct Packages {
     /// `khactl_VERSION_ARCH.deb`
     pub deb: PathBuf,
+    /// `khactl-VERSION-1.MACHINE.rpm`; releases before 0.3.0 have none.
+    pub rpm: Option<PathBuf>,
     /// `khactl-VERSION-linux-ARCH.tar.gz`
     pub tarball: PathBuf,
 }
@@ -39,6 +41,7 @@ impl Packages {
         };
         Self {
             deb: made(format!("khactl_{version}_"), ".deb"),
+            rpm: newest(scratch, &format!("khactl-{version}-"), ".rpm"),
             tarball: made(format!("khactl-{version}-linux-"), ".tar.gz"),
         }
     }

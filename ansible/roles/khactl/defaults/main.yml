@@ -23,6 +23,7 @@ khactl_nodes_bundle_args: []
 khactl_nodes_packages: [iptables, kmod, nftables]
 khactl_package: ""
 khactl_package_name: ""
+khactl_firewalld_zone: ""
 khactl_address: "{{ ansible_host | default(inventory_hostname) }}"
 khactl_host_name: "{{ inventory_hostname_short }}"
 khactl_role: control-plane

@@ -111,13 +111,17 @@ argument_specs:
         type: str
         default: ""
         description:
-          - The package on the control node, a .deb or a release tarball. Keep its original file name, which contains the version and architecture.
+          - The package on the control node, a .deb, an RPM or a tarball. Keep its original file name, which contains the version and architecture.
             If empty, khactl must already be installed or come from a repository (khactl_package_name). Cluster members
             keep their installed version; use the playbook khactl.cluster.upgrade_agent to upgrade them.
       khactl_package_name: &package_name
         type: str
         default: ""
-        description: The package's name in the hosts' apt repositories. An upgrade requires a version, such as khactl=0.2.0.
+        description: The package's name in the hosts' apt or dnf repositories. An upgrade requires a version, such as khactl=0.2.0.
+      khactl_firewalld_zone:
+        type: str
+        default: ""
+        description: The firewalld zone in which to allow the package's services, such as public. If empty, the firewall is not changed.
       khactl_address:
         type: str
         description: The IP address at which the other hosts reach this host. Defaults to ansible_host.

@@ -10,6 +10,9 @@ galaxy_info:
       versions:
         - bookworm
         - trixie
+    - name: EL
+      versions:
+        - "9"
     - name: Ubuntu
       versions:
         - jammy

@@ -16,6 +16,13 @@
     - khactl_has.member | length > 0
     - khactl_version not in ['', khactl_has.member]
 
+- name: Open the firewall
+  ansible.builtin.include_tasks: firewalld.yml
+  vars:
+    khactl_firewalld_services: "{{ ['khactl'] + (['khactl-node'] if khactl_role != 'witness'
+      and (khactl_spec_whole.spec.nodes is defined or khactl_control_plane_nodes | bool) else []) }}"
+  when: khactl_firewalld_zone | length > 0
+
 - name: Write the cluster's spec
   ansible.builtin.copy:
     content: "{{ khactl_spec_text }}"

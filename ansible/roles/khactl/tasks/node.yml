@@ -39,6 +39,12 @@
   ansible.builtin.include_tasks: package.yml
   when: not (khactl_has.node and khactl_has.khanode)
 
+- name: Open the firewall
+  ansible.builtin.include_tasks: firewalld.yml
+  vars:
+    khactl_firewalld_services: [khactl-node]
+  when: khactl_firewalld_zone | length > 0
+
 - name: Prepare the node agent
   ansible.builtin.include_tasks: node_agent.yml
 

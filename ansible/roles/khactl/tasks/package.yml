@@ -9,8 +9,8 @@
   register: khactl_release
   when: khactl_package | length > 0
 
-- name: Install from a Debian package
-  when: khactl_package is search('\.deb$')
+- name: Install from a Debian package or an RPM
+  when: khactl_package is search('\.(deb|rpm)$')
   block:
     - name: Copy the package
       ansible.builtin.copy:
@@ -47,15 +47,49 @@
       register: khactl_deb_installed
       changed_when: khactl_deb_installed.stdout | length > 0
       check_mode: false
+      when: khactl_package is search('\.deb$')
+
+    # dnf needs its repositories even if no dependency is missing, and does not replace another build of the same version.
+    - name: Install the RPM unless this build is already installed
+      khactl.cluster.sh:
+        cmd: |
+          set -e
+          file=/opt/khactl/release/{{ khactl_package | basename | quote }}
+          build() { rpm --query --queryformat '%{SHA256HEADER}' "$@" 2>/dev/null; }
+          if installed="$(build khactl)" && [ "$installed" = "$(build --package "$file")" ]; then exit; fi
+          echo "it is not installed"
+          if {{ ansible_check_mode | ternary('true', 'false') }}; then exit; fi
+          rpm --upgrade --force "$file" || dnf --assumeyes --setopt install_weak_deps=False install "$file"
+          [ "$(build khactl)" = "$(build --package "$file")" ]
+          find /opt/khactl/release -maxdepth 1 -name 'khactl-*.rpm' ! -path "$file" -delete
+      register: khactl_rpm_installed
+      changed_when: khactl_rpm_installed.stdout | length > 0
+      check_mode: false
+      when: khactl_package is search('\.rpm$')
 
 - name: Install from the hosts' repositories
-  ansible.builtin.apt:
-    name: "{{ khactl_package_name }}"
-    install_recommends: false
-    update_cache: true
   when:
     - khactl_package | length == 0
     - khactl_package_name | length > 0
+  block:
+    - name: Identify the package manager
+      ansible.builtin.setup:
+        gather_subset: ["!all", "!min", pkg_mgr]
+
+    - name: Install with apt
+      ansible.builtin.apt:
+        name: "{{ khactl_package_name }}"
+        install_recommends: false
+        update_cache: true
+      when: ansible_facts.pkg_mgr == 'apt'
+
+    - name: Install with dnf
+      ansible.builtin.dnf:
+        name: "{{ khactl_package_name | replace('=', '-') }}"
+        allow_downgrade: true
+        install_weak_deps: false
+        update_cache: true
+      when: ansible_facts.pkg_mgr != 'apt'
 
 - name: Install from a tarball
   when: khactl_package is search('\.tar\.gz$')

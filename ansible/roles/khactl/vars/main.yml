@@ -9,10 +9,12 @@ khactl_agent_lines:
 # The version that is asked for, out of the name of a release's file or of apt's package; empty if that tells none.
 khactl_version: >-
   {{ (khactl_package | basename or khactl_package_name)
-  | regex_search('(?<=^khactl_).+(?=_[a-z0-9]+\.deb$)|(?<=^khactl-).+(?=-linux-[a-z0-9]+\.tar\.gz$)|(?<=^khactl=).+') | default('', true) }}
+  | regex_search('(?<=^khactl_).+(?=_[a-z0-9]+\.deb$)|(?<=^khactl-).+(?=-linux-[a-z0-9]+\.tar\.gz$|-[0-9]+\.\w+\.rpm$)|(?<=^khactl=).+')
+  | default('', true) }}
 # The processor that the package is for, out of the same name; empty where apt chooses.
 khactl_package_arch: >-
-  {{ khactl_package | regex_search('[a-z0-9]+(?=\.deb$|\.tar\.gz$)') | default('', true) }}
+  {{ khactl_package | replace('x86_64.rpm', 'amd64.rpm') | replace('aarch64.rpm', 'arm64.rpm')
+  | regex_search('[a-z0-9]+(?=\.deb$|\.rpm$|\.tar\.gz$)') | default('', true) }}
 khactl_spec_base:
   apiVersion: khactl.io/v1alpha1
   kind: Cluster

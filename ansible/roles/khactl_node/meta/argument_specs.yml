@@ -36,7 +36,7 @@ argument_specs:
         type: list
         elements: str
         default: [containerd, runc, containernetworking-plugins, iptables, conntrack]
-        description: The apt packages of the container runtime. Use an empty list if the hosts already have a runtime.
+        description: The packages of the container runtime; the default has Debian's names. Use an empty list if the hosts already have a runtime.
       khactl_node_configure_runtime:
         type: bool
         default: true

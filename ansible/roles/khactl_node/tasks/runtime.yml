@@ -3,18 +3,25 @@
   khactl.cluster.sh:
     cmd: |
       for package in {{ khactl_node_packages | map('quote') | join(' ') }}; do
-        [ "$(dpkg-query -W -f '${db:Status-Status}' "${package%%=*}" 2>/dev/null)" = installed ] || echo "$package"
+        [ "$(dpkg-query -W -f '${db:Status-Status}' "${package%%=*}" 2>/dev/null)" = installed ] ||
+          rpm --query --whatprovides "$package" >/dev/null 2>&1 || echo "$package"
       done
   register: khactl_node_missing
   changed_when: false
   check_mode: false
 
 - name: Install the runtime's packages
-  ansible.builtin.apt:
-    name: "{{ khactl_node_missing.stdout_lines }}"
-    install_recommends: false
-    update_cache: true
   when: khactl_node_missing.stdout_lines | length > 0
+  block:
+    - name: Identify the package manager
+      ansible.builtin.setup:
+        gather_subset: ["!all", "!min", pkg_mgr]
+
+    - name: Install the missing packages
+      ansible.builtin.package:
+        name: "{{ khactl_node_missing.stdout_lines }}"
+        install_recommends: "{{ false if ansible_facts.pkg_mgr == 'apt' else omit }}"
+        update_cache: true
 
 - name: Write the kernel settings
   ansible.builtin.template:
@@ -52,7 +59,7 @@
       khactl.cluster.sh:
         cmd: |
           set -e
-          for plugin in /usr/lib/cni/*; do
+          for plugin in /usr/lib/cni/* /usr/libexec/cni/*; do
             [ -f "$plugin" ] && [ ! -e "/opt/cni/bin/${plugin##*/}" ] || continue
             install -D -t /opt/cni/bin "$plugin"
             echo "$plugin"

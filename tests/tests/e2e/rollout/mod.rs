@@ -7,6 +7,7 @@ mod managed_nodes;
 mod nodes;
 mod quick_start;
 mod recap;
+mod rpm;
 mod tarball;
 mod traces;
 mod upgrade;
