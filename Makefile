@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos fuzz soak sim package docs machine-test vagrant-test
+.PHONY: help setup setup-build rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos fuzz soak sim package package-arm64 test-arm64 docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -26,13 +26,14 @@ PER_RELEASE := test(/^(cluster|supervision|config)::/)
 # Lab nodes and workers need Kubernetes 1.32 or newer.
 ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
-SHELLCHECKED := scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint scripts/browser \
+SHELLCHECKED := scripts/arm64 scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
+  tests/tests/e2e/firewalld.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh
 KHACTL_NODES ?= $(or $(KHACTL_WORKERS),2)
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 24
+	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 24
 
 setup:
 	@scripts/setup
@@ -51,10 +52,17 @@ build: rocksdb ## compile khad, khavip, khanode and khactl
 	@echo "build: khad, khavip, khanode, khactl"
 	@$(ENV); cargo build --locked --workspace --bin khad --bin khavip --bin khanode --bin khactl --test root_realtime
 
-package: rocksdb ## build the release .deb and tarball into packages/ in the cache
+package: rocksdb ## build the release .deb, RPM and tarball into packages/ in the cache
 	@echo "package: compiling the release build (up to 30 minutes on two cores, the first time)"
 	@$(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl-node -p khactl --bins
 	@packaging/build
+
+package-arm64: ## cross-compile the packages for arm64 into arm64/packages/ in the cache
+	@scripts/setup arm64
+	@scripts/arm64 package
+
+test-arm64: build package-arm64 ## run three arm64 agents under qemu-user (as root)
+	@scripts/arm64 test
 
 lab: build kube ## start three hosts and two nodes, kill the VIP holder and the leader, print the outage, scale a Deployment
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
@@ -179,6 +187,6 @@ machine-test: rocksdb ## tests that need a Debian kernel in QEMU: VLANs, bonds, 
 	@scripts/setup vagrant
 	@scripts/machine test
 
-vagrant-test: package kube ## boot a host and a client with Vagrant and libvirt (twenty minutes with CPU emulation)
+vagrant-test: package kube ## boot three hosts (KHACTL_HOSTS) and a client with Vagrant and libvirt, and switch off the VIP's holder
 	@scripts/setup vagrant
 	@scripts/vagrant test

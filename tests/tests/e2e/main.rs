@@ -10,6 +10,7 @@ mod config;
 mod etcd;
 mod external;
 mod failover;
+mod firewalld;
 mod histories;
 mod lab;
 mod leave;

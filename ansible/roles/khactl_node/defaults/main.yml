@@ -11,6 +11,7 @@ khactl_node_packages: [containerd, runc, containernetworking-plugins, iptables, 
 khactl_node_configure_runtime: true
 khactl_node_sandbox_image: registry.k8s.io/pause:3.10
 khactl_node_kernel_modules: [overlay, br_netfilter]
+khactl_node_second_address: ""
 khactl_node_kubelet_args: []
 khactl_node_ignore_preflight_errors: []
 khactl_node_drain: true

@@ -50,6 +50,10 @@ argument_specs:
         elements: str
         default: [overlay, br_netfilter]
         description: The kernel modules to load now and at every boot.
+      khactl_node_second_address:
+        type: str
+        default: ""
+        description: In a dual-stack cluster, the node's own address in the other IP family than khactl_address.
       khactl_node_kubelet_args:
         type: list
         elements: str

@@ -191,12 +191,18 @@ sections! {
             "The bundle cannot be executed: its file system is mounted `noexec`, or `etcd --version` fails.",
             "Remount the file system with `exec`, move the bundle, or allow its binaries in the host's security policy.";
         ETCD_KNOWN_BUGS = "KHA1171",
-            "Warning: the bundle's etcd is older than 3.5.26 or 3.6.6, and has [known bugs](bundles.md#etcd-versions).",
+            "Warning: the bundle's etcd is older than 3.5.33, 3.6.14 or 3.7.1, and has [known bugs](bundles.md#etcd-versions).",
             "Recreate the bundle with the newest etcd patch release.";
         ETCD_LACKS_WATCH_PROGRESS = "KHA1172",
             "Warning: the bundle's etcd is older than 3.4.31 or 3.5.13, so API servers cannot serve consistent reads from their \
              cache.",
             "Recreate the bundle with the newest etcd patch release.";
+        KUBERNETES_END_OF_LIFE = "KHA1173",
+            "Warning or advisory: the Kubernetes version is past its [end of life](bundles.md#which-versions), or within 60 days of it.",
+            "Create new clusters with `--kubernetes stable`, and [upgrade](upgrades.md) existing ones.";
+        KUBERNETES_UNTESTED = "KHA1174",
+            "Info: khactl has not been tested with this Kubernetes minor version. It is a warning if khactl does not know the version.",
+            "Try the version on a test cluster first.";
         GATE_UNAVAILABLE = "KHA1190",
             "Warning: the kernel gate for the VIP is unavailable, or only the weaker nftables gate is. Without a gate, a host with \
              a paused khavip answers until the address's 2 s lifetime expires.",
@@ -258,5 +264,8 @@ sections! {
              period. No request was sent.",
             "Install `ca-certificates` and check the clock. Add a private CA to the system store \
              (`/usr/local/share/ca-certificates`, `update-ca-certificates`), or set `SSL_CERT_FILE`.";
+        RELEASE_UNRESOLVED = "KHA1215",
+            "The newest patch release of a Kubernetes minor version could not be looked up.",
+            "Pass a full version to `--kubernetes`, or add `/release/stable-1.MINOR.txt` to the mirror.";
     }
 }

@@ -65,14 +65,7 @@ pub fn plan(from: Release, to: Release, evidence: &Evidence<'_>) -> UpgradePlan 
     plan.blockers
         .extend(unhealthy(evidence.status, OperationKind::Upgrade));
     let removed = removed_apis(evidence.metrics, old, new);
-    if evidence.allow_removed_apis {
-        plan.warnings.extend(removed);
-    } else {
-        plan.blockers.extend(
-            removed
-                .map(|api| format!("{api}; migrate its clients, then pass --allow-removed-apis")),
-        );
-    }
+    report_removed(&mut plan, removed, evidence.allow_removed_apis);
 
     let (minor, etcd_minor) = (
         old.minor != new.minor,
@@ -268,6 +261,40 @@ pub fn unhealthy(status: &ClusterStatus, wanted: OperationKind) -> Vec<String> {
         .collect();
     found.extend(alarms);
     found
+}
+
+/// The blockers and warnings for ending the emulation, which is the step that removes APIs. `metrics` are those of all API servers,
+/// or the reason why they cannot be read.
+pub fn check_finalize(
+    from: &Release,
+    to: &Release,
+    metrics: Result<String, String>,
+    allow_removed_apis: bool,
+) -> UpgradePlan {
+    let mut plan = UpgradePlan::default();
+    let versions = [from, to].map(|release| KubernetesVersion::parse(&release.kubernetes));
+    let [Some(old), Some(new)] = versions else {
+        return plan;
+    };
+    match metrics {
+        Ok(text) => report_removed(&mut plan, removed_apis(&text, old, new), allow_removed_apis),
+        Err(why) if allow_removed_apis => plan.warnings.push(why),
+        Err(why) => plan.blockers.push(format!(
+            "{why}; to skip this check, pass --allow-removed-apis"
+        )),
+    }
+    plan
+}
+
+fn report_removed(plan: &mut UpgradePlan, removed: impl Iterator<Item = String>, allowed: bool) {
+    if allowed {
+        plan.warnings.extend(removed);
+    } else {
+        plan.blockers.extend(
+            removed
+                .map(|api| format!("{api}; migrate its clients, then pass --allow-removed-apis")),
+        );
+    }
 }
 
 /// The APIs that clients have requested since the API servers started, and that the new version no longer serves.

@@ -83,6 +83,20 @@ fn finalizing_is_refused_while_clients_may_use_a_removed_api() {
 }
 
 #[test]
+fn each_default_bundle_upgrades_to_the_next_and_names_new_node_requirements() {
+    let rows = khactl_model::releases::KUBERNETES;
+    for (old, new) in rows.iter().zip(&rows[1..]) {
+        let [from, to] = [old, new].map(|row| format!("v1.{}.0", row.number));
+        let found = planned([&from, old.etcd], [&to, new.etcd], &from, "");
+        assert_eq!(found.blockers.concat(), "", "{to}");
+        assert_eq!(
+            found.warnings.concat().contains("cgroup v2"),
+            new.number == 35
+        );
+    }
+}
+
+#[test]
 fn the_plan_shows_where_rollback_ends() {
     for (from, to, ends_at) in [
         ("v1.33.4", ["v1.33.5", "3.5.40"], None),
