@@ -1,6 +1,9 @@
 //! Clock, timeout and sleep helpers.
 
+use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
+
+use tokio::time::Instant;
 
 /// The wall clock in milliseconds since the Unix epoch.
 pub(crate) fn wall_ms() -> i64 {
@@ -27,6 +30,18 @@ pub(crate) async fn pause(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
+/// Sleeps for between half and one and a half periods, until a multiple of the period on a clock that all tasks share. Permanent polls
+/// use it so that they wake the process together: a wakeup costs more CPU time than most of them do.
+pub(crate) async fn tick(period: Duration) {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    tokio::time::sleep_until(*ORIGIN + next_tick(ORIGIN.elapsed(), period)).await;
+}
+
+fn next_tick(elapsed: Duration, period: Duration) -> Duration {
+    let earliest = (elapsed + period / 2).as_nanos();
+    Duration::from_nanos_u128(earliest.next_multiple_of(period.as_nanos().max(1)))
+}
+
 /// Formats a wall-clock time for messages.
 pub(crate) fn wall_text(at_ms: i64) -> String {
     time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000)
@@ -49,4 +64,22 @@ pub(crate) fn utc_text(at_ms: i64) -> String {
 /// The wall clock in seconds since the Unix epoch.
 pub(crate) fn now_s() -> i64 {
     wall_ms() / 1000
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticks_coincide_and_leave_half_a_period_of_rest() {
+        let ms = Duration::from_millis;
+        for (elapsed, period, next) in [
+            (3, 1000, 1000),
+            (502, 500, 1000),
+            (990, 500, 1500),
+            (7, 0, 7),
+        ] {
+            assert_eq!(next_tick(ms(elapsed), ms(period)), ms(next));
+        }
+    }
 }

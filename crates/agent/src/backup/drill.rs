@@ -29,7 +29,7 @@ const MEMORY_PER_BYTE: u64 = 5;
 /// Runs drills when they are due. Never returns.
 pub(super) async fn on_schedule(agent: &Agent, member: &Member, spec: &BackupSpec) {
     loop {
-        time::pause(POLL_INTERVAL).await;
+        time::tick(POLL_INTERVAL).await;
         if drill_is_due(spec, &member.cluster.state(), time::wall_ms())
             && let Err(error) = run(
                 agent,

@@ -142,6 +142,6 @@ fn is_backup_host(member: &Member) -> bool {
 
 async fn until(mut holds: impl FnMut() -> bool) {
     while !holds() {
-        time::pause(POLL_INTERVAL).await;
+        time::tick(POLL_INTERVAL).await;
     }
 }

@@ -127,7 +127,7 @@ async fn take_when_due<'a>(
             // The backoff is reset as soon as no backup is due.
             retry.wait(RETRY_MAX_MS);
         }
-        time::pause(POLL_INTERVAL).await;
+        time::tick(POLL_INTERVAL).await;
     }
 }
 

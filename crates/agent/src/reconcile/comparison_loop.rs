@@ -18,7 +18,7 @@ const RETRY: (u64, u64) = (500, 2);
 pub(super) async fn run(member: &Member) {
     let (mut compared, mut due_ms) = (None, 0);
     loop {
-        time::pause(CHECK_INTERVAL).await;
+        time::tick(CHECK_INTERVAL).await;
         let (state, now_ms) = (member.cluster.state(), time::boot_ms());
         let reports = member.cluster.reports().aged(now_ms);
         let suspicious = |found: &Comparison| !found.suspects().is_empty();

@@ -91,7 +91,7 @@ impl Poller {
                 view.health = health;
                 view.stalled = pid.filter(|_| stalled);
             });
-            time::pause(POLL_INTERVAL).await;
+            time::tick(POLL_INTERVAL).await;
         }
     }
 

@@ -59,6 +59,6 @@ async fn apply_repeatedly(pid: u32, start_ticks: u64) -> io::Result<Infallible> 
     let mut timeouts = TcpTimeouts::open(pid, start_ticks, PEER_PORT, TIMEOUT)?;
     loop {
         timeouts = timeouts.apply().await?;
-        time::pause(INTERVAL).await;
+        time::tick(INTERVAL).await;
     }
 }

@@ -40,7 +40,7 @@ async fn follow_leadership(member: &Member, hub: &Hub) {
         (raft.leading && member.cluster.state().runs_etcd()).then_some(raft.term)
     };
     loop {
-        time::pause(POLL_INTERVAL).await;
+        time::tick(POLL_INTERVAL).await;
         let Some(led) = term() else { continue };
         // An outdated state could tell a node to stop or to reboot.
         if member.cluster.barrier_once().await.is_err() {
@@ -52,7 +52,7 @@ async fn follow_leadership(member: &Member, hub: &Hub) {
         });
         let deposed = async {
             while term() == Some(led) {
-                time::pause(POLL_INTERVAL).await;
+                time::tick(POLL_INTERVAL).await;
             }
         };
         tokio::select! {

@@ -30,7 +30,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
 /// Has khad restart into quarantine once its Raft store is deleted or found to be rolled back.
 pub(crate) async fn await_store_loss(agent: &Agent) {
     while !khactl_raft::needs_rebuild(&agent.config.data("raft")) {
-        time::pause(CHECK_INTERVAL / 2).await;
+        time::tick(CHECK_INTERVAL / 2).await;
     }
     tracing::error!("the Raft store is lost or rolled back; khad restarts without it");
     agent.restart_requested.notify_one();

@@ -42,7 +42,7 @@ struct PlacementLoop {
 impl PlacementLoop {
     async fn run(mut self) {
         loop {
-            time::pause(CHECK_INTERVAL).await;
+            time::tick(CHECK_INTERVAL).await;
             let Some(wanted) = self.plan() else { continue };
             self.execute(&wanted).await;
         }

@@ -49,11 +49,11 @@ async fn run(member: &Member) {
     let mut spec = CurrentSpec::default();
     let actor = format!("host:{}", member.cluster.record.host_name);
     loop {
-        time::pause(POLL_INTERVAL).await;
+        time::tick(POLL_INTERVAL).await;
         let command = if let Some(due) = due(&member.cluster) {
             let superseded = async {
                 while self::due(&member.cluster).as_ref() == Some(&due) {
-                    time::pause(POLL_INTERVAL).await;
+                    time::tick(POLL_INTERVAL).await;
                 }
             };
             tokio::select! {

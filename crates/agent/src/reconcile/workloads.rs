@@ -39,14 +39,14 @@ async fn follow_leadership(member: &Member) {
         (raft.leading && member.cluster.state().runs_etcd()).then_some(raft.term)
     };
     loop {
-        time::pause(POLL_INTERVAL).await;
+        time::tick(POLL_INTERVAL).await;
         let Some(led) = term() else { continue };
         if member.cluster.barrier_once().await.is_err() {
             continue;
         }
         let deposed = async {
             while term() == Some(led) {
-                time::pause(POLL_INTERVAL).await;
+                time::tick(POLL_INTERVAL).await;
             }
         };
         tokio::select! {

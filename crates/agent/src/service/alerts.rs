@@ -55,7 +55,7 @@ async fn run(member: &Member) {
     // The term and the backup host, and since when they have been the same.
     let (mut roles, mut roles_since_ms) = (None, 0);
     loop {
-        time::pause(CHECK_INTERVAL).await;
+        time::tick(CHECK_INTERVAL).await;
         let state = member.cluster.state();
         let Some(spec) = spec
             .of(&state)

@@ -47,7 +47,7 @@ pub(super) async fn run(member: &Member) {
             }
         }
         member.workloads.node_agent_problems.send_replace(problems);
-        time::pause(delay).await;
+        time::tick(delay).await;
     }
 }
 
@@ -85,7 +85,7 @@ async fn attach(
         .bundle;
     let settings = bundle::nodes::digest(directory)
         .await
-        .map(|(digest, _)| config(spec, &digest));
+        .map(|(digest, manifest)| config(spec, &digest, &manifest.kubernetes));
     if settings.is_none() && members_run_kubelets(spec) {
         return Err(nodes::unavailable(
             CONTEXT,

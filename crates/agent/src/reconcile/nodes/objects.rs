@@ -27,7 +27,7 @@ pub(super) async fn run(member: &Member) {
     let (mut revision, mut count, mut tried_ms) = (None, 0, 0);
     let (mut pending, mut failing_since_ms) = (false, None);
     loop {
-        time::pause(POLL_INTERVAL).await;
+        time::tick(POLL_INTERVAL).await;
         let (state, now_ms) = (member.cluster.state(), time::boot_ms());
         let Some(spec) = current.active(&state).filter(|_| state.feature_level >= 2) else {
             continue;

@@ -2,6 +2,7 @@
 
 use khactl_errors::codes;
 use khactl_kube::managed_node::ManagedNode;
+use khactl_model::nodes::NodeConfig;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, RecordCommand, Role};
 use khactl_pki::{JoinToken, node_agent_profile};
@@ -48,7 +49,7 @@ pub(super) async fn admit(
     let is_new = state
         .check_node_admission(&token.id, name, address, &key_pin, time::wall_ms())
         .map_err(|r| AgentError::new(r.code, CONTEXT, r.wrong, r.advice))?;
-    let digest = bundle_digest(spec, &request.arch).await?;
+    let settings = node_config(spec, &request.arch).await?;
     if token.host_name.is_none()
         && !state.nodes.records.contains_key(name)
         && !state.nodes.removed.contains(name)
@@ -75,7 +76,7 @@ pub(super) async fn admit(
             issue::sign_for_node(cluster, &node_agent_profile(name), &request.csr_pem)?;
     }
     let state = cluster.state();
-    let common = Common::new(spec, &state, Some(config(spec, &digest)));
+    let common = Common::new(spec, &state, Some(settings));
     let desired_json = nodes::json(&common.desired(&Assignment::new(spec, &state, name, address)));
     Ok(v1::NodeIdentity {
         certificate_pem,
@@ -111,7 +112,7 @@ fn validate(
     address_fault(spec, state, address).map_or(Ok(address), |fault| Err(invalid(fault)))
 }
 
-async fn bundle_digest(spec: &ClusterSpec, arch: &str) -> Result<String, AgentError> {
+async fn node_config(spec: &ClusterSpec, arch: &str) -> Result<NodeConfig, AgentError> {
     let directory = &spec
         .nodes
         .as_ref()
@@ -124,7 +125,7 @@ async fn bundle_digest(spec: &ClusterSpec, arch: &str) -> Result<String, AgentEr
         ));
     };
     if manifest.arch == arch {
-        return Ok(digest);
+        return Ok(config(spec, &digest, &manifest.kubernetes));
     }
     Err(AgentError::new(
         codes::BUNDLE_WRONG_ARCHITECTURE,

@@ -51,7 +51,7 @@ async fn run(cluster: &Cluster, live: &Arc<LiveCertificate>, routes: &Routes) {
             .collect();
         let changed = async {
             while vips(cluster, &mut current) == addresses {
-                time::pause(POLL_INTERVAL).await;
+                time::tick(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
