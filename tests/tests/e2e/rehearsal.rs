@@ -189,6 +189,7 @@ fn only_the_same_request_follows_an_unfinished_restore(site: &Site) {
         (&[][..], "rehearsal: yes, not no"),
         (&["--rehearsal", "--to-revision", "5"], "point: latest"),
         (&["--rehearsal", "-f", SPEC], "spec: the backup's"),
+        (&["--rehearsal", "--self-signed"], "self-signed: none"),
     ] {
         let refusal = site.restore("cp2", &[options, &["--yes"]].concat());
         let wrong = refusal.refused_with("KHA2580").wrong;

@@ -53,7 +53,8 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
     let Packages {
         deb: first,
         tarball,
-     .. } = Packages::build(hosts.scratch(), Version::V0_1);
+        ..
+    } = Packages::build(hosts.scratch(), Version::V0_1);
     let next = Packages::build(hosts.scratch(), Version::Current).deb;
     let (file, digest) = hosts.bundle_file();
     let vars = json!({
