@@ -120,7 +120,10 @@ async fn params(request: &v1::RestoreRequest, rehearsal: bool) -> Params {
         ("point", point),
         ("history", request.history.clone()),
         ("spec", spec),
-        ("self-signed", if request.self_signed { "yes" } else { "" }.to_owned()),
+        (
+            "self-signed",
+            if request.self_signed { "yes" } else { "" }.to_owned(),
+        ),
         ("rehearsal", if rehearsal { "yes" } else { "no" }.to_owned()),
     ];
     let if_named = [
