@@ -30,6 +30,7 @@ impl Packages {
         let (binaries, version) = (version.binaries(), version.number());
         let mut command = Command::new(repository().join("packaging/build"));
         command
+            .env("KHACTL_PORTABLE", "0")
             .args(["--quick", "--version", version, "--programs"])
             .arg(binaries)
             .arg("--into")

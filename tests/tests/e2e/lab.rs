@@ -5,7 +5,6 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::{Command, Stdio};
 
-use khactl::cli::DEFAULT_ETCD;
 use khactl_tests::{
     Block, LONG, Mirror, Outcome, Running, binaries_dir, built_bundle, quick_start, repository,
 };
@@ -52,7 +51,8 @@ fn long_an_installed_khactl_downloads_a_bundle_and_runs_the_demo() {
     }
     // As in /usr/bin, there are other binaries. The lab must use the bundle's.
     symlink("/bin/false", bin.join("kubectl")).unwrap();
-    let mirror = Mirror::serve_as(home.path(), DEFAULT_ETCD, "127.0.0.1", |binary| {
+    // A mirror for 0.2.0, which lacks the default etcd.
+    let mirror = Mirror::serve_as(home.path(), "3.5.30", "127.0.0.1", |binary| {
         Command::new(binary)
     });
     let khactl = |line: &str| {

@@ -56,7 +56,7 @@ impl Upgrades for AdminService {
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
         Ok(self.spawn_operation("finalize", |_, sender| async move {
-            let allowed = request.get_ref().allow_removed_apis;
+            let allowed = request.get_ref().allow_removed_apis.unwrap_or(true);
             Box::pin(upgrade::finalize(&member, &actor, allowed, &sender)).await
         }))
     }

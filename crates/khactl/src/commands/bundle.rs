@@ -11,11 +11,14 @@ use khactl_bundle::{
 };
 use khactl_errors::chain;
 
-use crate::cli::{BundleCommand, BundleCreateArgs, BundleImportArgs};
+use crate::cli::{BundleCommand, BundleCreateArgs, BundleImportArgs, Format};
 use crate::commands::new_spec::Bundle;
 use crate::failure::Failure;
-use crate::output::{Output, table};
+use crate::output::{Output, table, warn};
 use bar::Bar;
+
+/// The default of 0.2.0, which is all that a mirror for that version has.
+const FORMER_ETCD: &str = "3.5.30";
 
 pub(super) fn run(command: &BundleCommand, output: Output) -> Result<(), Failure> {
     match command {
@@ -90,8 +93,13 @@ pub(super) fn source(from: Option<&str>) -> Source {
     Source::of(from.or(mirror))
 }
 
-/// Downloads a bundle for this host straight into its directory.
-pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> Result<(), Failure> {
+/// Downloads a bundle for this host straight into its directory. `etcd_named`: the user chose etcd's version.
+pub(super) fn download(
+    bundle: &Bundle,
+    from: Option<&str>,
+    etcd_named: bool,
+    output: Output,
+) -> Result<(), Failure> {
     let etcd = bundle.etcd.clone();
     let (action, flag, contents) = if etcd.is_empty() {
         (
@@ -108,7 +116,7 @@ pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> R
     };
     let source = source(from);
     let upstream = source == Source::Upstream;
-    let options = BundleOptions {
+    let mut options = BundleOptions {
         kubernetes: bundle.kubernetes.clone(),
         contents,
         arch: host_arch().to_owned(),
@@ -117,8 +125,27 @@ pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> R
         out: bundle.path.clone(),
         backoff: BackoffPolicy::default(),
     };
-    let mut bar = Bar::new(output);
-    install(&options, &mut |progress| bar.show(progress)).map_err(|error| {
+    let attempt = |options: &BundleOptions| {
+        let mut bar = Bar::new(output);
+        install(options, &mut |progress| bar.show(progress))
+    };
+    let mut outcome = attempt(&options);
+    let lacks_etcd = matches!(&outcome, Err(BundleError::NotFound { url, .. }) if url.contains("/etcd-io/etcd/"));
+    if lacks_etcd && !upstream && !etcd_named {
+        if output.format == Format::Table {
+            warn(&format!(
+                "the mirror lacks etcd {}; trying {FORMER_ETCD}, which has known bugs",
+                bundle.etcd
+            ));
+        }
+        let etcd = FORMER_ETCD.to_owned();
+        options.contents = Contents::ControlPlane { etcd };
+        outcome = match attempt(&options) {
+            Err(BundleError::NotFound { url, .. }) if url.contains(FORMER_ETCD) => outcome,
+            second => second,
+        };
+    }
+    outcome.map_err(|error| {
         let advice = if upstream && matches!(error, BundleError::Download { .. }) {
             format!("rerun the command to resume; without Internet access, set KHACTL_MIRROR or pass {flag} DIR")
         } else {

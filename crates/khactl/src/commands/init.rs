@@ -23,8 +23,8 @@ const CHECKING: &str = "check this host";
 const EARLY_CHECKS: [&str; 4] = ["spec", "vip", "address", "ports"];
 
 /// Shown before the download, while another choice costs nothing.
-const OLD_DEFAULT: &str = "the default Kubernetes is the newest that khactl has been tested with, but is past its end of life; \
-    for a supported release, press Ctrl-C and add `--kubernetes stable`";
+const OLD_DEFAULT: &str = "this Kubernetes is the newest that khactl has been tested with, but is past its end of life; \
+    for a supported release, press Ctrl-C and pass `--kubernetes stable`";
 
 const ADD_NODES: &str = "
 To add a node, run this here, and then run the command that it prints on the node:
@@ -140,9 +140,14 @@ async fn provide_bundle(
     {
         warn(OLD_DEFAULT);
     }
-    missing
-        .into_iter()
-        .try_for_each(|wanted| bundle::download(wanted, args.from.as_deref(), output))
+    missing.into_iter().try_for_each(|wanted| {
+        bundle::download(
+            wanted,
+            args.from.as_deref(),
+            args.spec.etcd.is_some(),
+            output,
+        )
+    })
 }
 
 /// Fails as `init` would after the download.

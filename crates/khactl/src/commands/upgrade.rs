@@ -95,7 +95,7 @@ pub(super) async fn run(
                 "finalize",
                 agent,
                 client.finalize(FinalizeUpgradeRequest {
-                    allow_removed_apis: *allow_removed_apis,
+                    allow_removed_apis: Some(*allow_removed_apis),
                 }),
                 args.timeout,
                 output,

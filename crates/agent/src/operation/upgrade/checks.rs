@@ -204,6 +204,7 @@ async fn check_binaries(agent: &Agent, spec: &ValidSpec, plan: &mut UpgradePlan)
                 .blockers
                 .push(format!("{}; {}", finding.finding, finding.cure)),
             Level::Warning => plan.warnings.push(finding.finding),
+            _ if finding.code == codes::KUBERNETES_UNTESTED => plan.warnings.push(finding.finding),
             _ => {}
         }
     }
