@@ -30,6 +30,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The other hosts' agents, over mutual TLS with this host's own certificate.
 pub struct Peers {
     own: Arc<LiveCertificate>,
+    connect_timeout: Duration,
     entries: Mutex<HashMap<SocketAddr, Entry>>,
 }
 
@@ -48,8 +49,14 @@ impl fmt::Debug for Peers {
 impl Peers {
     /// Creates an empty pool that presents `own` as its client certificate.
     pub fn new(own: Arc<LiveCertificate>) -> Arc<Self> {
+        Self::with_timeout(own, CONNECT_TIMEOUT)
+    }
+
+    /// Like [`Self::new`], for peers that may take up to `timeout` to respond. It never shortens the default timeouts.
+    pub fn with_timeout(own: Arc<LiveCertificate>, timeout: Duration) -> Arc<Self> {
         Arc::new(Self {
             own,
+            connect_timeout: timeout.max(CONNECT_TIMEOUT),
             entries: Mutex::default(),
         })
     }
@@ -92,13 +99,16 @@ impl Peers {
     }
 
     fn open(&self, address: SocketAddr, host: Option<String>) -> Channel {
+        let timeout = self.connect_timeout;
         let own = Arc::clone(&self.own);
         let connector = service_fn(move |_| {
             let own = Arc::clone(&own);
             let host = host.clone();
-            async move { connect(address, own, host).await.map(TokioIo::new) }
+            async move { connect(address, own, host, timeout).await.map(TokioIo::new) }
         });
-        endpoint(address).connect_with_connector_lazy(connector)
+        endpoint(address)
+            .keep_alive_timeout(timeout.max(KEEPALIVE_TIMEOUT))
+            .connect_with_connector_lazy(connector)
     }
 }
 
@@ -116,6 +126,7 @@ async fn connect(
     address: SocketAddr,
     own: Arc<LiveCertificate>,
     host: Option<String>,
+    timeout: Duration,
 ) -> Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>, DialError> {
     let policy = PeerPolicy { ca: own.ca(), host };
     let own: Arc<dyn ResolvesClientCert> = own;
@@ -123,7 +134,7 @@ async fn connect(
         address,
         source: std::io::Error::other(source),
     })?;
-    dial(address, config, CONNECT_TIMEOUT).await
+    dial(address, config, timeout).await
 }
 
 #[derive(Debug)]

@@ -242,7 +242,11 @@ async fn start_member(
     )
     .await
     .map_err(net)?;
-    let peers = Peers::new(Arc::clone(&live));
+    // A long election timeout says that the hosts or the network are slow.
+    let peers = Peers::with_timeout(
+        Arc::clone(&live),
+        Duration::from_millis(record.raft.election_max_ms),
+    );
     peers.set_members(
         record
             .contacts

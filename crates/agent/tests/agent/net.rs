@@ -384,6 +384,18 @@ async fn stalled_handshakes_do_not_block_other_clients() {
 }
 
 #[tokio::test]
+async fn connect_timeout_can_be_raised_but_not_lowered() {
+    let ca = TestCa::new();
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for (configured, effective) in [(100, "within 1000 ms"), (1200, "within 1200 ms")] {
+        let peers = Peers::with_timeout(ca.host("cp2"), Duration::from_millis(configured));
+        let mut client = VipClient::new(peers.dedicated_channel(silent.local_addr().unwrap()));
+        let error = who(&mut client).await.unwrap_err();
+        assert!(error.message().contains(effective), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn channel_finds_the_restarted_server_again() {
     let ca = TestCa::new();
     let live = ca.host("cp1");
