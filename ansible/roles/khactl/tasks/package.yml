@@ -59,7 +59,8 @@
           if installed="$(build khactl)" && [ "$installed" = "$(build --package "$file")" ]; then exit; fi
           echo "it is not installed"
           if {{ ansible_check_mode | ternary('true', 'false') }}; then exit; fi
-          rpm --upgrade --force "$file" || dnf --assumeyes --setopt install_weak_deps=False install "$file"
+          if [ "$(rpm --query khactl)" = "$(rpm --query --package "$file")" ]; then set -- --reinstall; else set -- --upgrade --oldpackage; fi
+          rpm "$@" "$file" || dnf --assumeyes --setopt install_weak_deps=False install "$file"
           [ "$(build khactl)" = "$(build --package "$file")" ]
           find /opt/khactl/release -maxdepth 1 -name 'khactl-*.rpm' ! -path "$file" -delete
       register: khactl_rpm_installed

@@ -7,7 +7,7 @@ const HOST: &str = "cp1";
 /// The RPM database knows none of Debian's packages.
 const INSTALL_RPM: &str = r#"tar -xf rpm.tar --skip-old-files -C / && ldconfig &&
     echo '#!/bin/sh
-    [ "$1" != --upgrade ] || set -- --nodeps "$@"
+    case "$1" in --upgrade | --reinstall) set -- --nodeps "$@" ;; esac
     exec /usr/bin/rpm "$@"' >/usr/local/bin/rpm && chmod +x /usr/local/bin/rpm"#;
 
 #[test]
@@ -28,8 +28,8 @@ fn the_rpm_is_installed_replaced_and_removed_without_stopping_a_component() {
     assert_eq!(hosts.pid(HOST, "khad"), agent);
 
     hosts.step("replacing the package restarts only the agents");
-    let install = "rpm --upgrade --replacepkgs /opt/khactl/release/*.rpm";
-    hosts.sh(HOST, install).ok();
+    let reinstall = "rpm --reinstall /opt/khactl/release/*.rpm";
+    hosts.sh(HOST, reinstall).ok();
     hosts.await_ready(HOST, 1);
     assert_ne!(hosts.pid(HOST, "khad"), agent);
 
@@ -41,6 +41,7 @@ fn the_rpm_is_installed_replaced_and_removed_without_stopping_a_component() {
     let left = "pgrep -x 'khad|khanode'; find /etc/systemd/system -name 'kha*'; ls /etc/firewalld/services";
     assert_eq!(hosts.sh(HOST, left).ok().trim(), "khactl.xml");
 
+    let install = "rpm --upgrade /opt/khactl/release/*.rpm";
     hosts.sh(HOST, install).ok();
     hosts.await_ready(HOST, 1);
     let units = "set -e; for unit in khad khanode khactl-shutdown; do systemctl is-enabled $unit; systemctl is-active $unit; done";
