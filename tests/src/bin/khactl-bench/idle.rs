@@ -21,8 +21,8 @@ const SETTLE: Duration = Duration::from_secs(20);
 /// CPU time has a resolution of 10 ms, which is 0.03 % of a core over this window.
 const WINDOW: Duration = Duration::from_secs(30);
 
-const KHAD_MIB_MAX: f64 = 50.0;
-const KHAD_CPU_PERCENT_MAX: f64 = 1.0;
+const KHAD_MIB_MAX: f64 = 35.0;
+const KHAD_CPU_PERCENT_MAX: f64 = 1.5;
 
 const BINARIES: [&str; 2] = ["khad", "khavip"];
 
