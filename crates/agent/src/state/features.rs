@@ -80,7 +80,10 @@ async fn check_hosts(cluster: &Cluster, level: u32) -> Result<(), AgentError> {
 
 /// A status with at least the hosts' versions and levels: the leader's, or one made of the reports that this host has.
 async fn host_levels(cluster: &Cluster) -> ClusterStatus {
-    wait_for_reports(cluster).await;
+    // `init` and a restore set the level before there is any host that could report.
+    if !cluster.state().hosts.is_empty() {
+        wait_for_reports(cluster).await;
+    }
     if let Some(status) = leader_status::read(cluster).await {
         return status;
     }
