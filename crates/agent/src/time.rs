@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
-use tokio::time::Instant;
+use khactl_sys::clock::monotonic;
 
 /// The wall clock in milliseconds since the Unix epoch.
 pub(crate) fn wall_ms() -> i64 {
@@ -33,8 +33,9 @@ pub(crate) async fn pause(time: Duration) {
 /// Sleeps for between half and one and a half periods, until a multiple of the period on a clock that all tasks share. Permanent polls
 /// use it so that they wake the process together: a wakeup costs more CPU time than most of them do.
 pub(crate) async fn tick(period: Duration) {
-    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    tokio::time::sleep_until(*ORIGIN + next_tick(ORIGIN.elapsed(), period)).await;
+    static ORIGIN: LazyLock<Duration> = LazyLock::new(monotonic);
+    let elapsed = monotonic().saturating_sub(*ORIGIN);
+    pause(next_tick(elapsed, period).saturating_sub(elapsed)).await;
 }
 
 fn next_tick(elapsed: Duration, period: Duration) -> Duration {
