@@ -38,6 +38,10 @@ fn fill(cluster: &Cluster, key: &str, count: usize) {
     cluster.sh("cp1", &script);
 }
 
+fn compact(cluster: &Cluster) {
+    cluster.sh("cp1", "etcdctl --command-timeout 60s compaction --physical $(etcdctl get x -w fields | sed -n 's/\"Revision\" : //p')");
+}
+
 fn the_corrupt_member_is_replaced_although_the_alarm_names_another(cluster: &Cluster) {
     cluster.put_canary();
     cluster.corrupt_canary("cp3");
@@ -93,6 +97,17 @@ fn nospace_clears_itself_and_yields_to_a_larger_quota(cluster: &Cluster) {
             .all(|known| known.state == OperationState::Done)
             .then_some(())
     });
+    // If a defragmentation began just before the alarm, it can have cleared the alarm and kept the history.
+    compact(cluster);
+    until("the history is gone from every member", SOON, || {
+        for host in ["cp1", "cp2", "cp3"] {
+            cluster.sh(host, "etcdctl --command-timeout 60s defrag");
+        }
+        members(cluster)
+            .iter()
+            .all(|(_, health)| health.db_bytes < 4 << 20)
+            .then_some(())
+    });
     fill(cluster, "/test/live/$n", 54);
     cluster.await_problem("KHA3295");
     fill(cluster, "/test/more/$n", 30);
@@ -106,7 +121,7 @@ fn a_large_database_is_defragmented_and_the_controllers_keep_their_leases(cluste
     let megabytes = by_tier(100, 1_000, 3_000);
     fill(cluster, "/test/large/$n", megabytes);
     fill(cluster, "/test/churn", 50);
-    cluster.sh("cp1", "etcdctl --command-timeout 60s compaction --physical $(etcdctl get x -w fields | sed -n 's/\"Revision\" : //p')");
+    compact(cluster);
     cluster.await_ready(HOSTS);
     let controllers = || -> Vec<u32> {
         let hosts = cluster.lab().hosts().iter();
