@@ -164,7 +164,7 @@ argument_specs:
       khactl_timeout_seconds: &timeout_seconds
         type: int
         default: 300
-        description: The time limit for each of init, join and the wait for all hosts to be ready.
+        description: The time limit for each attempt at init or join, and for all hosts to be ready.
       khactl_turn_minutes: &turn_minutes
         type: int
         default: 30
