@@ -10,6 +10,7 @@ use zeroize::Zeroizing;
 
 use super::clients::{self, Client};
 use super::issue::missing_from_state;
+use super::stored_pair::StoredPair;
 use crate::config::Config;
 use crate::error::AgentError;
 use crate::state::cluster::Cluster;
@@ -60,21 +61,27 @@ pub(crate) fn for_user(
             );
             (yaml, not_after_s * 1000)
         }
-        None => (
-            render(
-                cluster,
-                &server,
-                ADMIN,
-                &read(&cluster.config, "admin.crt")?,
-                &read(&cluster.config, "admin.key")?,
-            )?,
-            0,
-        ),
+        None => (for_admin(cluster, &server)?, 0),
     };
     Ok(v1::KubeconfigResponse {
         yaml: yaml.to_string(),
         expires_at_ms,
     })
+}
+
+/// After a change of CA, the host loop takes a moment to replace the stored certificate. Until then, an equivalent one is issued.
+fn for_admin(cluster: &Cluster, server: &str) -> Result<Zeroizing<String>, AgentError> {
+    let stored = StoredPair::read("admin", |file| read(&cluster.config, file))?;
+    let active = cluster.state().active_key(Key::Kubernetes);
+    if active.is_some_and(|ca| stored.is_issued_by(&ca.public_pem)) {
+        return render(cluster, server, ADMIN, &stored.certificate, &stored.key);
+    }
+    let client = Client {
+        user: ADMIN,
+        group: Some(MASTERS),
+        life: CERT_LIFETIME,
+    };
+    Ok(issue(cluster, server, &client)?.0)
 }
 
 fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, AgentError> {

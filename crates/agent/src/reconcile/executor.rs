@@ -14,6 +14,7 @@ use std::time::Duration;
 use crate::backup::{contents, etcd_data};
 use crate::config::sibling_binary;
 use crate::error::{AgentError, host_error, problem};
+use crate::pki::stored_pair::staging_path;
 use crate::pki::{issue, renewal};
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
@@ -181,6 +182,7 @@ impl EffectExecutor {
             time::wall_ms() / 1000,
         )?;
         // Write both new files completely before replacing either, so that the old pair survives a full disk.
+        // `StoredPair::read` relies on the key being renamed first.
         let pair = [
             (key_path, key.pem().as_bytes().to_vec(), 0o600),
             (cert, certificate.into_bytes(), 0o644),
@@ -240,11 +242,6 @@ async fn ensure(
         .await
         .map(drop)
         .map_err(|error| host_error(&context, &error))
-}
-
-/// The temporary name of a file until its counterpart is written too.
-fn staging_path(path: &str) -> String {
-    format!("{path}.new")
 }
 
 #[cfg(test)]

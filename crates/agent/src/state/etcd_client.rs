@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::error::{AgentError, host_error};
+use crate::pki::stored_pair::StoredPair;
 
 /// The timeout of one etcd call.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +48,7 @@ pub(crate) fn connect_within(
 ) -> Result<EtcdClient, AgentError> {
     let read = |file: &str| {
         let path = config.data(&format!("pki/khad/{file}"));
-        std::fs::read(&path).map_err(|error| {
+        std::fs::read_to_string(&path).map_err(|error| {
             AgentError::new(
                 codes::ETCD_CERTIFICATE_MISSING,
                 context,
@@ -56,9 +57,10 @@ pub(crate) fn connect_within(
             )
         })
     };
+    let pair = StoredPair::read("etcd-client", read)?;
     let material = TlsMaterial {
-        ca_pem: read("etcd-ca.crt")?,
-        identity: Some((read("etcd-client.crt")?, read("etcd-client.key")?)),
+        ca_pem: read("etcd-ca.crt")?.into(),
+        identity: Some((pair.certificate.into(), pair.key.as_bytes().into())),
     };
     let tls = material
         .client_config("querying etcd", Alpn::H2)
