@@ -24,6 +24,7 @@ const DEFAULT_LIFETIME: Duration = Duration::from_hours(12);
 const NAME_BYTES_MAX: usize = 253;
 
 /// The output of `khactl kubeconfig`. Without a group or a lifetime, it contains this host's stored administrator certificate.
+/// While that one is damaged or from a former CA, an equivalent certificate is issued.
 ///
 /// # Errors
 /// The request is invalid, the cluster is in external mode, or this host has no such certificate.
@@ -49,39 +50,34 @@ pub(crate) fn for_user(
             ),
         ));
     }
-    let (yaml, expires_at_ms) = match client {
-        Some(client) => {
-            let (yaml, not_after_s) = issue(cluster, &server, &client)?;
-            tracing::info!(
-                actor,
-                user = client.user,
-                group = client.group,
-                not_after_s,
-                "a client certificate was issued"
-            );
-            (yaml, not_after_s * 1000)
+    if client.is_none() {
+        let stored = StoredPair::read("admin", |file| read(&cluster.config, file))?;
+        let active = state.active_key(Key::Kubernetes);
+        if active.is_some_and(|ca| stored.is_issued_by(&ca.public_pem)) {
+            let yaml = render(cluster, &server, ADMIN, &stored.certificate, &stored.key)?;
+            return Ok(v1::KubeconfigResponse {
+                yaml: yaml.to_string(),
+                expires_at_ms: 0,
+            });
         }
-        None => (for_admin(cluster, &server)?, 0),
-    };
-    Ok(v1::KubeconfigResponse {
-        yaml: yaml.to_string(),
-        expires_at_ms,
-    })
-}
-
-/// After a change of CA, the host loop takes a moment to replace the stored certificate. Until then, an equivalent one is issued.
-fn for_admin(cluster: &Cluster, server: &str) -> Result<Zeroizing<String>, AgentError> {
-    let stored = StoredPair::read("admin", |file| read(&cluster.config, file))?;
-    let active = cluster.state().active_key(Key::Kubernetes);
-    if active.is_some_and(|ca| stored.is_issued_by(&ca.public_pem)) {
-        return render(cluster, server, ADMIN, &stored.certificate, &stored.key);
     }
-    let client = Client {
+    let client = client.unwrap_or(Client {
         user: ADMIN,
         group: Some(MASTERS),
         life: CERT_LIFETIME,
-    };
-    Ok(issue(cluster, server, &client)?.0)
+    });
+    let (yaml, not_after_s) = issue(cluster, &server, &client)?;
+    tracing::info!(
+        actor,
+        user = client.user,
+        group = client.group,
+        not_after_s,
+        "a client certificate was issued"
+    );
+    Ok(v1::KubeconfigResponse {
+        yaml: yaml.to_string(),
+        expires_at_ms: not_after_s * 1000,
+    })
 }
 
 fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, AgentError> {
