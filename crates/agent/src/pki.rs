@@ -9,5 +9,4 @@ pub(crate) mod kubeconfig;
 pub(crate) mod new_keys;
 pub(crate) mod oidc;
 pub(crate) mod renewal;
-pub(crate) mod stored_pair;
 mod trust;

@@ -22,6 +22,7 @@ pub(crate) mod new_leader;
 pub(crate) mod removal;
 pub(crate) mod reports;
 pub(crate) mod sealing;
+pub(crate) mod stored_pair;
 pub(crate) mod unready;
 pub(crate) mod views;
 pub(crate) mod wakeups;

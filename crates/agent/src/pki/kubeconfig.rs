@@ -10,10 +10,10 @@ use zeroize::Zeroizing;
 
 use super::clients::{self, Client};
 use super::issue::missing_from_state;
-use super::stored_pair::StoredPair;
 use crate::config::Config;
 use crate::error::AgentError;
 use crate::state::cluster::Cluster;
+use crate::state::stored_pair::StoredPair;
 
 pub(crate) const CONTEXT: &str = "create a kubeconfig";
 /// The group that RBAC cannot restrict.

@@ -14,10 +14,10 @@ use std::time::Duration;
 use crate::backup::{contents, etcd_data};
 use crate::config::sibling_binary;
 use crate::error::{AgentError, host_error, problem};
-use crate::pki::stored_pair::staging_path;
 use crate::pki::{issue, renewal};
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
+use crate::state::stored_pair::staging_path;
 use crate::time;
 
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::error::{AgentError, host_error};
-use crate::pki::stored_pair::StoredPair;
+use crate::state::stored_pair::StoredPair;
 
 /// The timeout of one etcd call.
 const TIMEOUT: Duration = Duration::from_secs(5);
