@@ -125,6 +125,19 @@ impl Cluster {
         assert!(reached.is_some(), "not restorable up to {time_ms}: {last}");
     }
 
+    /// Waits until the first target has exactly one range and no gap, and returns the time at which the range begins. A new full
+    /// backup is a range of its own until the segment with its revision arrives.
+    pub fn await_single_range(&self, host: &str) -> i64 {
+        let mut listing = Value::Null;
+        let from_ms = try_until(SOON, || {
+            listing = self.khactl_json(host, &["backup", "list"])[0].take();
+            let single =
+                listing["ranges"].as_array()?.len() == 1 && listing["gaps"].as_array()?.is_empty();
+            listing["ranges"][0]["from_ms"].as_i64().filter(|_| single)
+        });
+        from_ms.unwrap_or_else(|| panic!("not a single range: {listing}"))
+    }
+
     /// The temporary files of backups and restores on a host.
     pub fn backup_work(&self, host: &str) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.host(host).data_dir().join("backup-work"));

@@ -31,9 +31,7 @@ fn long_a_cluster_keeps_its_range_and_restores_only_its_own_history() {
         cluster.sh("cp1", &format!("khactl token {command}"));
         site.await_full_after(before_ms);
     }
-    let ranges = site.listing()["ranges"].clone();
-    assert_eq!(ranges.as_array().map(Vec::len), Some(1), "{ranges}");
-    assert_eq!(ranges[0]["from_ms"], began_ms);
+    assert_eq!(cluster.await_single_range("cp1"), began_ms);
 
     cluster.step("the newest full backup is damaged");
     cluster.put("before-the-fork");

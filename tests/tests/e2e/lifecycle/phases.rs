@@ -74,12 +74,8 @@ fn long_a_backup_from_every_phase_of_a_rotation_and_an_upgrade_restores_on_a_cle
 
     cluster.step("the target has one range across the rotation and the upgrade");
     cluster.await_restorable("cp1", now_ms());
-    let listing = &cluster.khactl_json("cp1", &["backup", "list"])[0];
-    let ranges = listing["ranges"].as_array().unwrap();
-    assert!(
-        ranges.len() == 1 && ranges[0]["from_ms"].as_i64().unwrap() <= began_ms,
-        "{listing}"
-    );
+    let from_ms = cluster.await_single_range("cp1");
+    assert!(from_ms <= began_ms, "begins at {from_ms}, after {began_ms}");
     cluster.host("cp1").kill().expect("a power cut");
 
     // First, because every restored cluster writes to the target.
