@@ -51,6 +51,9 @@ impl Extent {
 #[derive(Debug, Clone, Copy)]
 struct Timeline {
     id: u64,
+    /// The earliest time at which it is known to have been current. A segment has the timeline of its end, so the first one can
+    /// start during earlier timelines.
+    began_ms: i64,
     all: Extent,
     segments: Option<Extent>,
     oldest_full: Option<FullName>,
@@ -68,6 +71,15 @@ impl Timeline {
                     && self.all.first.saturating_sub(before.revision) > REVISIONS_SKIPPED_MAX
                     && self.all.can_reach(after.revision, after.from_ms)
             })
+    }
+
+    /// Whether it ended before it had a segment, at about the time `other` began. A full backup reads its keys before its time, so
+    /// it can be dated shortly after the start of the next timeline.
+    fn was_replaced_by(&self, other: &Self) -> bool {
+        self.segments.is_none()
+            && other.segments.is_some()
+            && self.all.ends_by(other.began_ms)
+            && self.all.to_ms < other.all.to_ms
     }
 
     /// Whether its segments can be applied on top of a full backup of `earlier`. Those that 0.2.0 wrote cannot, because they
@@ -113,7 +125,7 @@ impl Catalog {
             let is_recorded = ancestors.iter().any(|known| known.timeline == timeline.id);
             let continued = branches.iter_mut().rfind(|branch| {
                 !(is_recorded && branch.is_copy)
-                    && branch.extent.ends_by(from_ms)
+                    && branch.extent.ends_by(timeline.began_ms)
                     && branch.extent.can_reach(first, from_ms)
             });
             match continued {
@@ -189,10 +201,12 @@ impl Catalog {
         for (id, extent, full) in fulls.chain(segments) {
             let timeline = found.entry(id).or_insert(Timeline {
                 id,
+                began_ms: extent.to_ms,
                 all: extent,
                 segments: None,
                 oldest_full: full,
             });
+            timeline.began_ms = timeline.began_ms.min(extent.to_ms);
             timeline.all = timeline.all.join(extent);
             if full.is_some() {
                 timeline.oldest_full = timeline.oldest_full.min(full);
@@ -201,7 +215,12 @@ impl Catalog {
             }
         }
         let mut timelines: Vec<_> = found.into_values().collect();
-        timelines.sort_by_key(|timeline| (timeline.all.from_ms, timeline.all.first));
+        timelines.sort_by_key(|timeline| (timeline.began_ms, timeline.all.first));
+        for index in 1..timelines.len() {
+            if timelines[index].was_replaced_by(&timelines[index - 1]) {
+                timelines.swap(index - 1, index);
+            }
+        }
         timelines
     }
 }

@@ -390,3 +390,43 @@ proptest! {
         }
     }
 }
+
+/// A segment has the timeline of its end, so a timeline that begins and ends within one has only a full backup.
+#[test]
+fn a_full_backup_between_two_quick_key_changes_leaves_one_history_and_one_range() {
+    // The last case is a full backup that read its keys before the second change, and its time after the segment had ended.
+    for (full_after_ms, segment_ms) in [(1_000, 3_000), (20_000, 30_000), (4_000, 3_000)] {
+        for minutes_until_third_change in [0, 1] {
+            let (mut site, mut cluster) = Site::new();
+            site.run(&mut [&mut cluster]);
+            let (from_ms, first) = (site.now_ms + 1, cluster[0].revision + 1);
+            site.rotate(&mut cluster);
+            site.now_ms += full_after_ms;
+            site.full(&cluster, Triggered);
+            site.rotate(&mut cluster);
+            cluster[2].revision = first;
+            site.target.segments.push(SegmentName {
+                timeline: cluster[2].timeline,
+                first,
+                last: first,
+                from_ms,
+                to_ms: from_ms + segment_ms,
+            });
+            site.now_ms = site.now_ms.max(from_ms + segment_ms);
+            site.full(&cluster, Triggered);
+            for _ in 0..minutes_until_third_change {
+                site.run(&mut [&mut cluster]);
+            }
+            site.rotate(&mut cluster);
+            site.run(&mut [&mut cluster]);
+
+            let target = &site.target;
+            assert_eq!(target.histories().len(), 1, "{target:?}");
+            assert_eq!(&target.own(&cluster), target);
+            assert_eq!((target.ranges().len(), target.gaps()), (1, Vec::new()));
+            for revision in 10..=cluster[3].revision {
+                target.choose(Point::Revision(revision)).unwrap();
+            }
+        }
+    }
+}
