@@ -24,6 +24,8 @@ pub struct Status {
     pub last_applied: u64,
     /// Index of the last entry in this member's snapshot.
     pub snapshot: u64,
+    /// Index of the last entry that was removed from this member's log. A follower that lacks it needs a snapshot.
+    pub purged: u64,
     /// Members with a vote, by id.
     pub voters: Vec<Peer>,
     /// Members that copy the log and have no vote, by id.
@@ -55,6 +57,7 @@ impl Status {
             last_log: metrics.last_log_index.unwrap_or(0),
             last_applied: index(&metrics.last_applied),
             snapshot: index(&metrics.snapshot),
+            purged: index(&metrics.purged),
             voters: membership.voter_ids().map(peer).collect(),
             learners: membership.learner_ids().map(peer).collect(),
             changing: metrics.membership_config != metrics.committed_membership_config

@@ -143,7 +143,8 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
     for number in sent.clone() {
         lead.raft.propose(add(number)).await.expect("accepted");
     }
-    lead.until("a snapshot was taken", |status| status.snapshot >= 400)
+    // A snapshot is not enough: the leader keeps the entries while an append waits for its retry, and would send those.
+    lead.until("its log was purged", |status| status.purged >= 400)
         .await;
     let back = Node::start(config(3, dir.path()), Some(&peer)).await;
     let index = lead.raft.linearizable().await.expect("a majority answers");
