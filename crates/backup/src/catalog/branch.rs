@@ -89,6 +89,15 @@ impl Timeline {
         self.oldest_full.is_none_or(|full| full.kind().is_some())
             && self.all.last >= earlier.all.first
             && shipped.is_none_or(|(own, earlier)| own.first > earlier.last)
+            && !self.is_behind(earlier)
+    }
+
+    /// Whether a full backup taken after the end of `earlier` has a lower revision, as after a recovery from a lagging member.
+    fn is_behind(&self, earlier: &Self) -> bool {
+        self.oldest_full.is_some_and(|full| {
+            full.created_at_ms > earlier.all.to_ms.saturating_add(OVERLAP_MS)
+                && full.revision < earlier.all.last
+        })
     }
 }
 
@@ -109,6 +118,20 @@ impl Branch {
 
     pub(super) fn contains(&self, timeline: u64) -> bool {
         self.timelines().any(|id| id == timeline)
+    }
+
+    /// A timeline must extend all earlier ones of its series, because the one before it may have no segments to compare with.
+    fn series(&self) -> Vec<Series> {
+        let mut all: Vec<Vec<&Timeline>> = Vec::new();
+        for next in &self.timelines {
+            match all.last_mut() {
+                Some(series) if series.iter().all(|one| next.extends(one)) => series.push(next),
+                _ => all.push(vec![next]),
+            }
+        }
+        all.iter()
+            .map(|series| series.iter().map(|timeline| timeline.id).collect())
+            .collect()
     }
 }
 
@@ -169,12 +192,7 @@ impl Catalog {
 
     /// Oldest first.
     pub(super) fn series(&self) -> Vec<Series> {
-        let branches = self.branches(&[]);
-        let all = branches
-            .iter()
-            .flat_map(|branch| branch.timelines.chunk_by(|one, next| next.extends(one)));
-        all.map(|series| series.iter().map(|timeline| timeline.id).collect())
-            .collect()
+        self.branches(&[]).iter().flat_map(Branch::series).collect()
     }
 
     /// In the order in which they began.

@@ -430,3 +430,54 @@ fn a_full_backup_between_two_quick_key_changes_leaves_one_history_and_one_range(
         }
     }
 }
+
+/// A member that was behind writes other data under revisions that the target already has.
+#[test]
+fn a_restore_after_a_recovery_replays_no_segment_that_the_recovery_discarded() {
+    for timelines_without_segments in 0..3 {
+        let (mut site, mut cluster) = Site::new();
+        site.run(&mut [&mut cluster]);
+        let recovered_revision = cluster[0].revision;
+        site.run(&mut [&mut cluster]);
+        let before = site.target.segments.clone();
+        for _ in 0..timelines_without_segments {
+            site.rotate(&mut cluster);
+            site.full(&cluster, Triggered);
+        }
+        site.now_ms += MINUTE;
+        let mut recovered = site.begin(&cluster, recovered_revision);
+        let full = site.full(&recovered, Triggered);
+        site.run(&mut [&mut recovered]);
+        site.run(&mut [&mut recovered]);
+
+        let target = &site.target;
+        let chain = target.choose(Point::Latest).unwrap();
+        assert_eq!(chain.full, full);
+        assert_eq!(chain.segments, target.segments[before.len()..]);
+        let earlier = target.choose(Point::Time(before[1].to_ms)).unwrap();
+        assert_eq!(earlier.segments, before);
+    }
+}
+
+#[test]
+fn a_restore_after_a_recovery_starts_from_no_full_backup_that_the_recovery_discarded() {
+    for minutes_since_recovery in 0..3 {
+        let (mut site, mut cluster) = Site::new();
+        site.run(&mut [&mut cluster]);
+        let recovered_revision = cluster[0].revision;
+        // No segment has these revisions.
+        cluster[0].revision += 3;
+        let discarded = site.full(&cluster, Counted);
+        site.now_ms += MINUTE;
+        let mut recovered = site.begin(&cluster, recovered_revision);
+        let full = site.full(&recovered, Triggered);
+        for _ in 0..minutes_since_recovery {
+            site.run(&mut [&mut recovered]);
+        }
+
+        let target = &site.target;
+        assert_eq!(target.choose(Point::Latest).unwrap().full, full);
+        let earlier = target.choose(Point::Time(discarded.created_at_ms)).unwrap();
+        assert_eq!((earlier.full, earlier.segments), (discarded, Vec::new()));
+    }
+}
