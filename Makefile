@@ -95,7 +95,7 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@echo "lint: lints"
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
-	@scripts/python-lint scripts/bench-backup.py tests/src/delay.py
+	@scripts/python-lint scripts/bench-backup.py tests/src/delay.py $(patsubst %,ansible/tests/%_test.py,join node routed)
 	@scripts/vocabulary
 	@scripts/browser lint
 	@scripts/monitoring-lint
