@@ -1,5 +1,6 @@
 //! What the backup tests do on a cluster: write data that must survive, and watch the targets.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -34,7 +35,90 @@ pub fn encryption_configuration(keys: &[u8]) -> String {
     )
 }
 
+/// A backup key, and a directory for a target. Every host sees both.
+#[derive(Debug)]
+pub struct Share {
+    directory: tempfile::TempDir,
+    recipient: String,
+}
+
+impl Share {
+    /// Generates the key on the cluster's first host.
+    #[track_caller]
+    pub fn new(cluster: &Cluster) -> Self {
+        let directory = tempfile::tempdir().expect("a directory");
+        let at = directory.path().display();
+        let script = format!(
+            "mkdir {at}/target; khactl backup keygen --out {at}/key >&2; grep -oEm1 'age1[0-9a-z]+' {at}/key"
+        );
+        let recipient = cluster.sh("cp1", &script).trim().to_owned();
+        Self {
+            directory,
+            recipient,
+        }
+    }
+
+    /// The target's directory.
+    pub fn target(&self) -> String {
+        format!("{}/target", self.directory.path().display())
+    }
+
+    /// The line of a spec for backups into the target `share`, and into `others`.
+    pub fn spec(&self, others: &str) -> String {
+        let (recipient, target) = (&self.recipient, self.target());
+        format!(
+            "  backup: {{recipients: [{recipient}], targets: {{share: {{directory: {target}}}, {others}}}}}\n"
+        )
+    }
+
+    /// The arguments with which `khactl backup` reads `source`.
+    pub fn reading(&self, source: &str) -> String {
+        format!("{source} --key {}/key", self.directory.path().display())
+    }
+
+    /// The target's files of one kind: `full`, `segments` or `lineage`.
+    pub fn files(&self, kind: &str) -> BTreeSet<PathBuf> {
+        let clusters = fs::read_dir(self.target()).into_iter().flatten().flatten();
+        let files = clusters
+            .flat_map(|cluster| fs::read_dir(cluster.path().join(kind)))
+            .flatten();
+        files.flatten().map(|file| file.path()).collect()
+    }
+}
+
+/// The wall clock, in milliseconds since the Unix epoch.
+pub fn now_ms() -> i64 {
+    let now = jiff::Timestamp::try_from(khactl_sys::clock::wall());
+    now.expect("the time").as_millisecond()
+}
+
 impl Cluster {
+    /// Switches every host off, and boots `host` with an empty data directory.
+    #[track_caller]
+    pub fn lose_all_hosts(&self, host: &str) {
+        for host in self.lab().hosts() {
+            host.kill().expect("a power cut");
+        }
+        let mut wipe = Command::new("find");
+        wipe.arg(self.host(host).data_dir())
+            .args(["-mindepth", "1", "-delete"]);
+        Running::start("find", wipe).wait(LONG).ok();
+        self.host(host).start().expect("a boot");
+    }
+
+    /// The ConfigMaps of the default namespace whose names start with `prefix`, sorted.
+    #[track_caller]
+    pub fn config_maps(&self, prefix: &str) -> Vec<String> {
+        let names = self.kubectl_until(
+            &["get", "configmaps", "-o=jsonpath={.items[*].metadata.name}"],
+            SOON,
+        );
+        let names = names
+            .split_whitespace()
+            .filter(|name| name.starts_with(prefix));
+        names.map(str::to_owned).collect()
+    }
+
     /// Runs a shell script in a host; panics unless every command succeeds. The script can use `etcdctl` for the host's etcd.
     #[track_caller]
     pub fn sh(&self, host: &str, script: &str) -> String {

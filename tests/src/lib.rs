@@ -50,7 +50,7 @@ mod watch;
 mod writer;
 
 pub use api::{Answer, Api, Credentials, credentials};
-pub use backups::{encryption_configuration, fetched};
+pub use backups::{Share, encryption_configuration, fetched, now_ms};
 pub use binaries::{binaries_dir, bundle as built_bundle, bundle_of, bundle_versions};
 pub use bundle::BundleCopy;
 pub use certificates::check_pki;

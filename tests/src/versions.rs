@@ -20,6 +20,8 @@ pub enum Version {
     V0_1,
     /// The release of feature level 1.
     V0_2,
+    /// The release of feature level 2.
+    V0_3,
     /// The one under test.
     Current,
 }
@@ -30,6 +32,7 @@ impl Version {
         match self {
             Self::V0_1 => "0.1.0",
             Self::V0_2 => "0.2.0",
+            Self::V0_3 => "0.3.0",
             Self::Current => env!("CARGO_PKG_VERSION"),
         }
     }
@@ -39,6 +42,7 @@ impl Version {
         match self {
             Self::V0_1 => released_binaries("7028f28"),
             Self::V0_2 => released_binaries("f91fb41"),
+            Self::V0_3 => released_binaries("99def9a3"),
             Self::Current => binaries_dir(),
         }
     }

@@ -6,7 +6,6 @@
 //!      └ watch ────▶ shipper ─▶ spool (per target) ─┘
 //! ```
 
-pub(crate) mod ancestors;
 pub(crate) mod contents;
 mod context;
 mod copies;
@@ -15,11 +14,13 @@ pub(crate) mod drill;
 pub(crate) mod etcd_data;
 pub(crate) mod full;
 pub(crate) mod histories;
+pub(crate) mod lineage;
 mod monitor;
 mod private_etcd;
 mod private_process;
 mod prune;
 pub(crate) mod rebuild;
+mod resume;
 pub(crate) mod runner;
 mod schedule;
 mod shipper;

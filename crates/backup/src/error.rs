@@ -112,6 +112,14 @@ pub enum Error {
         /// Oldest first.
         histories: Vec<History>,
     },
+    /// The target's record of a timeline is not the one that its backups repeat.
+    #[error("{object} contradicts the target's lineage record of timeline {timeline:016x}")]
+    WrongRecord {
+        /// The archive or segment.
+        object: String,
+        /// The timeline of that object.
+        timeline: u64,
+    },
     /// The snapshot does not fit on the disk.
     #[error("the etcd snapshot needs {needed} bytes of disk space, but only {room} are available")]
     DiskShort {
@@ -216,6 +224,7 @@ impl Error {
             Self::Stalled { .. } => codes::TARGET_UNRESPONSIVE,
             Self::BadKey { .. } => codes::BACKUP_KEY_MALFORMED,
             Self::Io { .. } => codes::BACKUP_IO,
+            Self::WrongRecord { .. } => codes::LINEAGE_CONTRADICTED,
             Self::SeveralHistories { .. } | Self::NoSuchHistory { .. } => codes::SEVERAL_HISTORIES,
         }
     }
@@ -246,6 +255,10 @@ impl Error {
             }
             Self::SeveralHistories { .. } | Self::NoSuchHistory { .. } => {
                 "Choose one with `--history ID`. A rehearsal is a history that was restored while the older one continued."
+            }
+            Self::WrongRecord { .. } => {
+                "Move the files that begin with that timeline out of the target's `lineage` directory, so that the record is \
+                 rebuilt from the backups. Or restore from another target, or from a single archive."
             }
             Self::DiskShort { .. } => "Free disk space, then rerun the command.",
             Self::Target { .. } => {

@@ -44,6 +44,13 @@ pub(crate) async fn remove_on_error<T>(path: &Path, result: Result<T>) -> Result
     result
 }
 
+/// A name for a temporary file.
+pub(crate) fn random_name() -> io::Result<String> {
+    let mut random = [0; 8];
+    aws_lc_rs::rand::fill(&mut random).map_err(|_| io::Error::other("no random numbers"))?;
+    Ok(hex::encode(random))
+}
+
 pub(crate) fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

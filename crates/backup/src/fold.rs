@@ -17,8 +17,8 @@ use zeroize::Zeroizing;
 
 use crate::files::{self, blocking, read_error, write_error};
 use crate::{
-    Chain, Change, Error, FullName, Keys, Manifest, Mark, Point, Result, SEGMENT_BYTES_MAX,
-    Segment, SegmentName, Target,
+    Chain, Change, Error, Keys, Manifest, Mark, Point, Result, SEGMENT_BYTES_MAX, Segment,
+    SegmentName, Target,
 };
 
 const DOWNLOADS: usize = 8;
@@ -26,6 +26,8 @@ const DOWNLOADS: usize = 8;
 /// The state that a snapshot and its folded changes add up to.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Folded {
+    /// The timeline that has `revision`.
+    pub timeline: u64,
     /// The revision of the backed-up cluster.
     pub revision: i64,
     /// The time of the last mark that the state includes, or of the full backup if that is later.
@@ -50,14 +52,11 @@ pub async fn fold(
     into: &Path,
     progress: &(dyn Fn(usize, usize) + Send + Sync),
 ) -> Result<Folded> {
-    let full = FullName::of(&manifest.description);
-    if full != chain.full {
-        let object = format!("the archive {}", chain.full.file_name());
-        let cause = format!("its manifest describes {}", full.file_name());
-        return Err(Error::altered(&object, cause));
-    }
+    chain.check_archive(manifest)?;
+    let full = chain.full;
     let source = Source {
         target,
+        chain: Arc::new(chain.clone()),
         manifest,
         keys: Arc::new(keys.clone()),
     };
@@ -159,7 +158,10 @@ async fn write_changes(
     out.write_u32_le(0).await.map_err(write_error(into))?;
     out.flush().await.map_err(write_error(into))?;
     out.get_ref().sync_all().await.map_err(write_error(into))?;
+    let mut segments = chain.segments.iter();
+    let last = segments.rfind(|name| name.has_changes_in(revision - 1, revision));
     Ok(Folded {
+        timeline: last.map_or(chain.full.timeline, |name| name.timeline),
         revision,
         at_ms,
         keys: seen.len() as u64,
@@ -176,6 +178,7 @@ fn key_hash(key: &[u8]) -> [u8; 16] {
 /// The segments that belong to one manifest.
 struct Source<'a> {
     target: &'a dyn Target,
+    chain: Arc<Chain>,
     manifest: &'a Manifest,
     keys: Arc<Keys>,
 }
@@ -188,7 +191,8 @@ impl Source<'_> {
 
     async fn open(&self, name: SegmentName, bytes: Vec<u8>) -> Result<Segment> {
         let (manifest, keys) = (self.manifest.clone(), Arc::clone(&self.keys));
-        blocking(move || open_segment(name, &bytes, &manifest, &keys)).await
+        let chain = Arc::clone(&self.chain);
+        blocking(move || open_segment(&chain, name, &bytes, &manifest, &keys)).await
     }
 
     /// The last mark not after `at_ms`. Opens only the segments whose names allow such a mark.
@@ -209,8 +213,9 @@ impl Source<'_> {
     }
 }
 
-/// Decrypts the segment that is stored as `name`, and verifies that it can follow the full backup with that manifest. Blocks.
+/// Decrypts the segment of `chain` that is stored as `name`, and verifies that it can follow the full backup with that manifest. Blocks.
 pub fn open_segment(
+    chain: &Chain,
     name: SegmentName,
     bytes: &[u8],
     manifest: &Manifest,
@@ -226,6 +231,7 @@ pub fn open_segment(
         let cause = "its content does not match its name";
         return Err(Error::altered(&object, cause));
     }
+    chain.check_record(&object, segment.timeline, &segment.lineage)?;
     // A later timeline may have another encryption key, which only the context provides.
     let has_keys = |context: &crate::Context| !context.encryption.is_empty();
     if segment.timeline != origin.timeline

@@ -7,7 +7,7 @@
 //! restore: Target ─► Catalog ─► Chain ─► read_archive + fold ─► a snapshot and the last change of each key
 //! ```
 //!
-//! Object names describe their content, so there is no index. The crate reads no clock and does not talk to etcd.
+//! Object names describe their content, and the lineage how timelines relate. The crate reads no clock and does not talk to etcd.
 //! docs/reference/backup-format.md describes the formats.
 
 mod archive;
@@ -17,6 +17,7 @@ mod error;
 mod files;
 mod fold;
 mod keys;
+mod lineage;
 mod listing;
 mod names;
 mod segment;
@@ -26,10 +27,16 @@ pub use archive::{
     ARCHIVE_VERSION, Description, FileDigest, Manifest, Opened, check_snapshot, read_archive,
     write_archive,
 };
-pub use catalog::{Ancestor, Catalog, Chain, Gap, History, Point, Range, Retention, Tail};
+pub use catalog::{
+    Ancestor, Catalog, Chain, Fork, Gap, History, Point, REFILL_REVISIONS_MAX, Range, Retention,
+    Tail,
+};
 pub use error::{Error, Result};
 pub use fold::{Folded, fold, open_segment, read_changes};
 pub use keys::{Keys, Recipients, Signer};
+pub use lineage::{
+    Ancestry, Branch, Cause, Checked, Entry, Lineage, Origin, Record, Takeover, publish, timeline,
+};
 pub use listing::{ListedFull, Listing};
 pub use names::{FullKind, FullName, SegmentName, is_object_path};
 pub use segment::{Change, Context, Mark, SEGMENT_BYTES_MAX, Segment, SegmentBuilder};

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Ancestor, Catalog, Gap, History, Range, Target};
+use crate::{Ancestry, Catalog, Fork, Gap, History, Range};
 
 /// The backups of one cluster on one target, or why they cannot be listed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +25,9 @@ pub struct Listing {
     /// histories if there is more than one.
     #[serde(default)]
     pub histories: Vec<History>,
+    /// The recorded restores and recoveries, oldest first.
+    #[serde(default)]
+    pub forks: Vec<Fork>,
 }
 
 /// A full backup, as its name describes it.
@@ -41,25 +44,21 @@ pub struct ListedFull {
 }
 
 impl Listing {
-    /// Lists the backups of the running cluster with these `ancestors`. A failure becomes the listing's `error`.
-    pub async fn read(
+    /// The listing of the running cluster with this `ancestry`.
+    pub fn of_own(
         name: &str,
         location: &str,
-        target: &dyn Target,
         cluster_id: &str,
-        ancestors: &[Ancestor],
+        catalog: &Catalog,
+        ancestry: &Ancestry,
     ) -> Self {
-        match Catalog::read(target, cluster_id).await {
-            Ok(catalog) if ancestors.is_empty() => Self::of(name, location, cluster_id, &catalog),
-            Ok(catalog) => Self {
-                histories: catalog
-                    .foreign(ancestors)
-                    .into_iter()
-                    .map(|(history, _)| history)
-                    .collect(),
-                ..Self::of(name, location, cluster_id, &catalog.own(ancestors))
-            },
-            Err(error) => Self::failed(name, location, cluster_id, error.to_string()),
+        if ancestry.is_empty() {
+            return Self::of(name, location, cluster_id, catalog);
+        }
+        let foreign = catalog.foreign(ancestry).into_iter();
+        Self {
+            histories: foreign.map(|(history, _)| history).collect(),
+            ..Self::of(name, location, cluster_id, &catalog.own(ancestry))
         }
     }
 
@@ -89,6 +88,7 @@ impl Listing {
             fulls: fulls.collect(),
             ranges: catalog.ranges(),
             gaps: catalog.gaps(),
+            forks: catalog.forks(),
         }
     }
 }

@@ -3,10 +3,11 @@
 use chrono::{DateTime, NaiveDateTime};
 use serde::{Deserialize, Serialize};
 
-use crate::Description;
+use crate::{Description, Entry};
 
 pub(crate) const FULL_DIRECTORY: &str = "full";
 pub(crate) const SEGMENT_DIRECTORY: &str = "segments";
+pub(crate) const LINEAGE_DIRECTORY: &str = "lineage";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 
 /// Why a full backup was taken. It is encoded in the last two digits of the millisecond timestamp, because every released version must
@@ -47,7 +48,7 @@ impl FullKind {
 pub struct FullName {
     /// When the snapshot was taken, in milliseconds since the Unix epoch.
     pub created_at_ms: i64,
-    /// etcd's cluster ID.
+    /// See [`crate::timeline`].
     pub timeline: u64,
     /// The snapshot's revision is at least this.
     pub revision_from: i64,
@@ -105,7 +106,7 @@ impl FullName {
 /// The name of a segment. Names sort by timeline, then by last revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SegmentName {
-    /// etcd's cluster ID.
+    /// See [`crate::timeline`].
     pub timeline: u64,
     /// The last revision; `first - 1` if the segment has only marks.
     pub last: i64,
@@ -173,28 +174,29 @@ impl SegmentName {
     }
 }
 
-/// Whether `path` is exactly the path of a full backup or a segment.
+/// Whether `path` is exactly the path of a full backup, a segment or an entry of the lineage.
 pub fn is_object_path(path: &str) -> bool {
     let Some((directory, name)) = path.rsplit_once('/') else {
         return false;
     };
     match split_directory(directory) {
         Some((_, FULL_DIRECTORY)) => FullName::parse(name).is_some(),
+        Some((_, LINEAGE_DIRECTORY)) => Entry::parse(name).is_some(),
         Some(_) => SegmentName::parse(name).is_some(),
         None => false,
     }
 }
 
-/// Splits `CLUSTER_ID/full` or `CLUSTER_ID/segments`.
+/// Splits `CLUSTER_ID/full`, `CLUSTER_ID/segments` or `CLUSTER_ID/lineage`.
 pub(crate) fn split_directory(directory: &str) -> Option<(&str, &str)> {
     directory
         .split_once('/')
         .filter(|(id, kind)| is_cluster_id(id) && is_kind(kind))
 }
 
-/// Whether `name` is one of the two subdirectories of a cluster.
+/// Whether `name` is one of the subdirectories of a cluster.
 pub(crate) fn is_kind(name: &str) -> bool {
-    [FULL_DIRECTORY, SEGMENT_DIRECTORY].contains(&name)
+    [FULL_DIRECTORY, SEGMENT_DIRECTORY, LINEAGE_DIRECTORY].contains(&name)
 }
 
 pub(crate) fn is_cluster_id(id: &str) -> bool {

@@ -22,6 +22,8 @@ pub const RESOLVED: &str = "resolved";
 pub const OPERATION: &str = "operation";
 /// The spec has changed, or an operator has moved the VIP or the leadership.
 pub const CHANGE: &str = "change";
+/// A backup target lacks changes that etcd no longer has.
+pub const BACKUP_GAP: &str = "backup-gap";
 /// Audit: a call that needs more than the reader role.
 pub const CALL: &str = "call";
 /// Audit: a call that the user's role does not allow.
@@ -30,7 +32,7 @@ pub const DENIED: &str = "denied";
 pub const WRITE: &str = "write";
 
 /// Every kind.
-pub const KINDS: [&str; 13] = [
+pub const KINDS: [&str; 14] = [
     VIP_ACQUIRED,
     VIP_RELEASED,
     LEADER_ELECTED,
@@ -41,6 +43,7 @@ pub const KINDS: [&str; 13] = [
     RESOLVED,
     OPERATION,
     CHANGE,
+    BACKUP_GAP,
     CALL,
     DENIED,
     WRITE,

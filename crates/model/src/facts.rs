@@ -77,6 +77,9 @@ pub struct RecoveryFact {
     pub operation: u64,
     /// Why the revision could not be bumped, so that the data is recovered in place; `None`: it was.
     pub not_bumped: Option<String>,
+    /// The revision up to which the data is that of the former cluster; 0 if it is not known.
+    #[serde(default)]
+    pub revision: i64,
 }
 
 /// The CAs in this host's `balancer.health.caFile`.

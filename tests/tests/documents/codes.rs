@@ -15,7 +15,8 @@ Every khactl error ends with a code in parentheses; with `-o json`, the code is 
 appear in `khactl status`, also with a code. Read the message first: it contains the names and numbers for your case.
 `khactl explain KHA2094` prints one entry. This page is generated from the code.
 
-- While the VIP responds, none of these errors is urgent. Components keep running without `khad`, and agents retry failed actions.
+- A responding VIP does not make an error harmless: corrupt etcd data, rejected writes and failing backups need attention at once.
+- Components keep running without `khad`, and agents retry failed actions.
 - You can always rerun `init`, `join`, `remove`, `leave` and `reset` with the same arguments. They resume where they stopped.
 
 Exit codes: 0 success, 1 failed or rejected, 2 invalid command line, 3 timed out.

@@ -2,9 +2,7 @@
 
 use std::fs;
 
-use jiff::Timestamp;
-use khactl_sys::clock;
-use khactl_tests::{Cluster, LONG, Outcome, SOON, until};
+use khactl_tests::{Cluster, LONG, Outcome, SOON, now_ms, until};
 use serde_json::Value;
 
 const KEY: &str = "/etc/khactl/backup.key";
@@ -107,12 +105,6 @@ fn long_a_cluster_keeps_its_range_and_restores_only_its_own_history() {
     until("the problem is gone", SOON, || {
         cluster.problem(FOREIGN).is_none().then_some(())
     });
-}
-
-fn now_ms() -> i64 {
-    Timestamp::try_from(clock::wall())
-        .expect("the time")
-        .as_millisecond()
 }
 
 impl<'a> Site<'a> {

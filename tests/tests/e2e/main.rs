@@ -15,6 +15,7 @@ mod histories;
 mod lab;
 mod leave;
 mod lifecycle;
+mod lineage;
 mod manifests;
 mod membership;
 mod monitoring;

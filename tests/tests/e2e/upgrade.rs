@@ -1,5 +1,7 @@
 //! A cluster of released binaries is upgraded host by host under a writer, and can go back until its feature level is raised.
 
+mod backups;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use khactl_lab::measure::now_us;
 use khactl_lab::oracle::Oracle;
 use khactl_lab::{Signal, VIP};
 use khactl_model::status::ClusterStatus;
-use khactl_tests::{Cluster, MixedCluster, Outcome, SOON, SPEC, Version, Writer, until};
+use khactl_tests::{Cluster, MixedCluster, Outcome, SOON, SPEC, Share, Version, Writer, until};
 
 const HOSTS: usize = 3;
 /// Writes that must be acknowledged after each step.
@@ -43,16 +45,11 @@ fn a_cluster_of_0_1_is_upgraded_host_by_host_and_downgrades_end_with_the_feature
 fn a_cluster_of_0_2_is_upgraded_host_by_host_and_downgraded() {
     let mixed = MixedCluster::boot("e2eupgrade2", HOSTS, Version::V0_2);
     let cluster = &mixed.cluster;
-    let directory = tempfile::tempdir().expect("a directory");
-    let at = directory.path().display();
-    let recipient = cluster.sh(
-        "cp1",
-        &format!("mkdir {at}/target; khactl backup keygen --out {at}/key >&2; grep -oEm1 'age1[0-9a-z]+' {at}/key"),
-    );
+    let share = Share::new(cluster);
     cluster.form_from(&format!(
-        "{}  security: {{encryptSecrets: true}}\n  backup: {{recipients: [{}], targets: {{share: {{directory: {at}/target}}}}}}\n",
+        "{}  security: {{encryptSecrets: true}}\n{}",
         cluster.spec().yaml(),
-        recipient.trim()
+        share.spec("")
     ));
     let token = cluster.create_shop();
     let writer = Writer::start(cluster);
@@ -67,7 +64,7 @@ fn a_cluster_of_0_2_is_upgraded_host_by_host_and_downgraded() {
         writer.await_writes(WRITES);
         cluster.sh(
             other,
-            &format!("khactl backup verify {at}/target --key {at}/key"),
+            &format!("khactl backup verify {}", share.reading(&share.target())),
         );
         cluster.assert_shop(&token);
     };
@@ -94,6 +91,11 @@ fn the_vip_never_has_two_holders_beside_0_1() {
 #[test]
 fn the_vip_never_has_two_holders_beside_0_2() {
     the_vip_moves_between_versions("e2emixedvip2", Version::V0_2);
+}
+
+#[test]
+fn the_vip_never_has_two_holders_beside_0_3() {
+    the_vip_moves_between_versions("e2emixedvip3", Version::V0_3);
 }
 
 fn the_vip_moves_between_versions(name: &str, released: Version) {

@@ -209,7 +209,7 @@ impl Contents {
             .map(|(file, content)| (&file.path, sha256_hex(content)))
             .collect();
         let mut secrets = self.state.secrets.clone();
-        secrets.remove(super::ancestors::TIMELINES);
+        secrets.retain(|name, _| !super::lineage::SECRETS.contains(&name.as_str()));
         let keys = (
             &self.state.authorities,
             secrets,

@@ -63,6 +63,19 @@ impl PeerCopies {
     }
 }
 
+/// Agents up to 0.3.0 keep no lineage, and refuse its paths with these words. Their copies go without it until they are upgraded,
+/// because a restore can rebuild it from the backups.
+fn is_lineage_refused(path: &str, error: &Error) -> bool {
+    let refusals = [
+        "it is not a directory of backups",
+        "it is not the path of a backup",
+    ];
+    path.split('/').nth(1) == Some("lineage")
+        && refusals
+            .iter()
+            .any(|words| error.to_string().contains(words))
+}
+
 fn stalled() -> Status {
     Status::deadline_exceeded("the transfer stalled")
 }
@@ -80,10 +93,10 @@ impl Target for PeerCopies {
             directory: directory.to_owned(),
             after: after.to_owned(),
         };
-        let mut pages = self
-            .step(self.client.clone().list(request))
-            .await?
-            .into_inner();
+        let mut pages = match self.step(self.client.clone().list(request)).await {
+            Err(error) if is_lineage_refused(directory, &error) => return Ok(()),
+            answer => answer?.into_inner(),
+        };
         while let Some(page) = self.step(pages.message()).await? {
             for (name, size) in &page.sizes {
                 visit(name, *size);
@@ -132,7 +145,10 @@ impl Target for PeerCopies {
             answer = client.put(ReceiverStream::new(chunks)) => answer.map(drop),
             failure = send => failure,
         };
-        outcome.map_err(|status| self.failed(&status))
+        match outcome.map_err(|status| self.failed(&status)) {
+            Err(error) if is_lineage_refused(path, &error) => Ok(()),
+            outcome => outcome,
+        }
     }
 
     async fn delete(&self, paths: &[String]) -> Result<(), Error> {

@@ -1,11 +1,13 @@
 //! Takes a full backup. The snapshot goes from etcd through compression and encryption without touching a disk.
 
-use khactl_backup::{Description, FullKind, Keys, Manifest, Recipients, Signer, write_archive};
+use khactl_backup::{
+    Description, FullKind, Keys, Manifest, Recipients, Signer, timeline, write_archive,
+};
 use khactl_errors::codes;
 use khactl_host::bundle::{MANIFEST, Manifest as BundleManifest};
 use khactl_host::etcd::EtcdClient;
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::{ClusterState, Host, Key, Role};
+use khactl_model::state::{Host, Role};
 use khactl_plan::cluster::agreement::NO_MAJORITY_ADVICE;
 use khactl_plan::sha256_hex;
 use std::collections::BTreeSet;
@@ -14,9 +16,8 @@ use std::path::Path;
 use tokio::sync::mpsc;
 
 use super::contents::Contents;
-use super::{backup_error, blocking, managed_spec};
+use super::{backup_error, blocking, lineage, managed_spec};
 use crate::error::{AgentError, host_error};
-use crate::pki::issue::LEASE_KEY;
 use crate::state::cluster::Cluster;
 use crate::state::member::Member;
 use crate::state::{etcd_client, etcd_hashes};
@@ -100,24 +101,6 @@ async fn snapshot_source(member: &Member) -> Result<(EtcdClient, Option<String>)
     Ok((etcd_without(CONTEXT, &member.cluster, &excluded)?, warning))
 }
 
-/// Identifies one history of revisions. A restore changes etcd's cluster ID. An in-place recovery does not, though it may reuse
-/// revisions; but every recovery changes the lease key. A new sealing or encryption key also starts a timeline, because 0.2.0 restores
-/// a timeline with only the signer and the keys of its full backup.
-pub(super) fn timeline(state: &ClusterState, etcd_cluster_id: u64) -> u64 {
-    let lease_key = state
-        .secrets
-        .get(LEASE_KEY)
-        .map_or(&[][..], |key| &key.sealed);
-    let names = [Key::Sealing, Key::Encryption].map(|key| {
-        state
-            .active_key(key)
-            .map(|key| key.public_pem)
-            .unwrap_or_default()
-    });
-    let digest = sha256_hex(&[lease_key, names.concat().as_bytes()].concat());
-    etcd_cluster_id ^ u64::from_str_radix(&digest[..16], 16).unwrap_or(0)
-}
-
 /// Parses the operator's recipients. Encrypting code adds the cluster's own recipient, for drills and restores on the running cluster.
 ///
 /// # Errors
@@ -184,7 +167,10 @@ pub(crate) async fn take<W: Write + Send + 'static>(
         advice: "`khactl status` shows whether etcd has a quorum".to_owned(),
         ..host_error(CONTEXT, &error)
     };
+    let (source, _) = source.current_member().await.map_err(etcd_failed)?;
+    let is_own = lineage::is_own_etcd(&member.cluster, &source).await;
     let mut snapshot = source.snapshot().await.map_err(etcd_failed)?;
+    let lineage = lineage::of_snapshot(&member.cluster, &contents.state, snapshot.before)?;
     let (bundle_digest, etcd) = bundle_facts(&spec);
     let description = Description {
         cluster_id: member.cluster.record.cluster_id.clone(),
@@ -202,6 +188,7 @@ pub(crate) async fn take<W: Write + Send + 'static>(
         etcd,
         bundle_digest,
         khactl: env!("CARGO_PKG_VERSION").to_owned(),
+        lineage: if is_own { lineage } else { String::new() },
     };
     let (size, inputs) = (snapshot.size, contents.inputs());
     let (sender, chunks) = mpsc::channel(CHUNKS_QUEUED);

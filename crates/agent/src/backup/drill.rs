@@ -128,8 +128,8 @@ async fn restore(
     let wanted = Selection {
         cluster_id: Some(cluster.record.cluster_id.clone()),
         history: None,
-        ancestors: super::ancestors::current(cluster).await,
-        ancestors_complete: true,
+        ancestry: super::lineage::known(cluster).await.0,
+        ancestry_complete: true,
         point: None,
         keys: super::create::with_cluster_keys(cluster, Keys::default()),
         signer: Some(Signer::derive(cluster.sealing().bytes()).fingerprint()),
@@ -138,7 +138,7 @@ async fn restore(
     let Verified {
         contents,
         data,
-        revision,
+        origin,
         at_ms,
         ..
     } = source::verify(&cluster.config, &source, wanted, detail).await?;
@@ -168,7 +168,8 @@ async fn restore(
         return Err(AgentError::new(codes::DRILL_FAILED, CONTEXT, cause, ""));
     }
     Ok(format!(
-        "restored revision {revision} of {} from target {}, and read {} and {}",
+        "restored revision {} of {} from target {}, and read {} and {}",
+        origin.revision,
         time::utc_text(at_ms),
         target.id,
         khactl_errors::counted(namespaces, "namespace", "namespaces"),

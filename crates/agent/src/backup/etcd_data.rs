@@ -7,10 +7,13 @@
 //! ```
 
 pub(crate) mod replaced;
+pub(crate) mod trial;
 
+use khactl_host::etcd::Snapshot;
 use khactl_host::files::{self, Attributes, Owner};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, RecoveryFact};
+use khactl_model::spec::ValidSpec;
 use khactl_plan::maintenance::backup::restore::is_unserved_copy;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -226,10 +229,11 @@ pub(crate) async fn recover(
     let Some(host) = cluster.host() else {
         return Ok(());
     };
-    let mark = async |member: &Path, not_bumped| {
+    let mark = async |member: &Path, not_bumped, revision| {
         let text = serde_json::to_vec(&RecoveryFact {
             operation,
             not_bumped,
+            revision,
         })
         .expect("it has text keys alone");
         let written = files::write(member.join(RECOVERY), text, Attributes::mode(0o600)).await;
@@ -249,16 +253,33 @@ pub(crate) async fn recover(
                 &ProgressText::default(),
             )
             .await?;
-        mark(&rebuilt.member, None).await?;
+        mark(&rebuilt.member, None, data.snapshot_revision).await?;
         stage(config, &rebuilt.member, host.etcd.generation).await
     };
     match prepare.await {
         Ok(()) => replace(cluster, host.etcd.generation).await,
         Err(error) => {
             tracing::warn!(refused = %error, "etcd's revision cannot be bumped; its data is recovered in place");
-            mark(&config.data("etcd").join(MEMBER), Some(error.cause)).await
+            let member = config.data("etcd").join(MEMBER);
+            let revision = stored_revision(agent, spec, &member).await.unwrap_or_else(|error| {
+                tracing::warn!(refused = %error, "the recovered revision is not known; continuous backup needs a new full backup");
+                0
+            });
+            mark(&member, Some(error.cause), revision).await
         }
     }
+}
+
+/// The revision in a stopped member's database, read without a copy. Replaying the log can only add to it, so the recovered data
+/// equals the former cluster's at least this far. etcd's revision after its restart may already include new writes.
+async fn stored_revision(
+    agent: &Agent,
+    spec: &ValidSpec,
+    member: &Path,
+) -> Result<i64, AgentError> {
+    let work = WorkDir::new(&agent.config)?;
+    let tools = EtcdTools::find(spec, &agent.digests).await?;
+    tools.revision_of(&work, &member.join("snap/db")).await
 }
 
 /// The database file alone lacks the newest writes. A copy is started instead, so that etcd replays its write-ahead log.
@@ -280,14 +301,9 @@ async fn snapshot_of_copy(
     let etcd = tools
         .start(&work, "copy", size, "", &["--force-new-cluster"])
         .await?;
-    let mut snapshot = etcd.client.snapshot().await.map_err(etcd_error)?;
-    let mut file = work.create(SNAPSHOT, tools.user)?;
-    while let Some(chunk) = snapshot.next().await.map_err(etcd_error)? {
-        file.write_all(&chunk)
-            .map_err(|error| io_error(CONTEXT, &work.path(SNAPSHOT), &error))?;
-    }
+    let snapshot = etcd.client.snapshot().await.map_err(etcd_error)?;
     let (snapshot_revision, highest_revision) = (snapshot.before.revision, snapshot.revision_after);
-    drop(snapshot);
+    save_snapshot(snapshot, &work, tools.user).await?;
     etcd.stop().await;
     work::remove(&work.path("copy"));
     Ok(Data {
@@ -295,6 +311,19 @@ async fn snapshot_of_copy(
         snapshot_revision,
         highest_revision,
     })
+}
+
+async fn save_snapshot(
+    mut snapshot: Snapshot,
+    work: &WorkDir,
+    user: Owner,
+) -> Result<(), AgentError> {
+    let mut file = work.create(SNAPSHOT, user)?;
+    while let Some(chunk) = snapshot.next().await.map_err(etcd_error)? {
+        file.write_all(&chunk)
+            .map_err(|error| io_error(CONTEXT, &work.path(SNAPSHOT), &error))?;
+    }
+    Ok(())
 }
 
 fn set_aside(root: &Path) -> Vec<PathBuf> {

@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use khactl_backup::{FullKind, FullName, Manifest};
+use khactl_backup::{FullKind, FullName, Manifest, Record};
 use khactl_errors::codes;
 use khactl_host::files::Owner;
 use khactl_model::command::Command;
@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-use super::ancestors;
 use super::create::{self, CONTEXT};
+use super::lineage;
 use super::prune::{Newest, prune};
 use super::targets::BackupTarget;
 use super::work::{WorkDir, require_space};
@@ -109,7 +109,7 @@ pub(super) async fn start<'a>(
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Started<'a>, AgentError> {
     let _guard = member.backup.full.lock().await;
-    ancestors::update(&member.cluster).await;
+    lineage::update(&member.cluster).await;
     let work = Arc::new(WorkDir::new(&member.cluster.config)?);
     // The archive shares a disk with etcd, and may not compress at all.
     let size = create::etcd(CONTEXT, &member.cluster)?
@@ -128,6 +128,10 @@ pub(super) async fn start<'a>(
     .await?;
     let description = &taken.manifest.description;
     let path = FullName::of(description).path(&description.cluster_id);
+    let records = Record::parse_all(&description.lineage);
+    if records.is_empty() {
+        return Err(lineage::unsettled(CONTEXT));
+    }
     let mut unrecorded = record.then(|| BackupRecord {
         created_at_ms: description.created_at_ms,
         host_name: description.host.clone(),
@@ -137,9 +141,9 @@ pub(super) async fn start<'a>(
     let (mut outcomes, mut warnings) = (Vec::new(), taken.warnings.clone());
     let mut uploads = Uploads::new();
     for target in targets.iter().cloned() {
-        let (work, path) = (Arc::clone(&work), path.clone());
+        let (work, path, records) = (Arc::clone(&work), path.clone(), records.clone());
         let uploaded = async move {
-            let stored = upload(member, spec, &target, &path, &work.path(ARCHIVE)).await;
+            let stored = upload(member, spec, &target, &path, &work.path(ARCHIVE), &records).await;
             (
                 target.id,
                 stored.map(|()| format!("{}/{path}", target.location)),
@@ -174,16 +178,22 @@ pub(super) async fn start<'a>(
     })
 }
 
-/// Uploads an archive, then prunes. A full target is pruned and retried; after any other failure nothing is pruned.
+/// Uploads an archive after the `records` that it repeats, then prunes. A full target is pruned and retried; after any other failure nothing is pruned.
 async fn upload(
     member: &Member,
     spec: &BackupSpec,
     target: &BackupTarget,
     path: &str,
     file: &Path,
+    records: &[Record],
 ) -> Result<(), AgentError> {
     let upload_guard = timeout(QUEUE_TIMEOUT, target.upload.lock()).await;
-    let put = || target.with(|backend| async move { backend.put(path, file).await });
+    let put = || async {
+        lineage::publish(&member.cluster, target, records).await?;
+        target
+            .with(|backend| async move { backend.put(path, file).await })
+            .await
+    };
     let mut stored = if upload_guard.is_ok() {
         put().await
     } else {

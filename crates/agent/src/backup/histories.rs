@@ -1,12 +1,12 @@
 //! Backups that another cluster with this cluster's ID has written to a target: the problem in `status`, and deleting them.
 
-use khactl_backup::{Ancestor, Catalog, History};
+use khactl_backup::{Ancestry, Catalog, Entry, History};
 use khactl_errors::codes;
 use khactl_model::spec::BackupSpec;
 use khactl_model::status::Problem;
 use khactl_plan::maintenance::backup::is_recent_restore;
 
-use super::ancestors;
+use super::lineage;
 use super::targets::BackupTarget;
 use crate::error::AgentError;
 use crate::state::backup::Activity;
@@ -19,27 +19,28 @@ pub(crate) const CONTEXT: &str = "delete a foreign backup history";
 const ACTIVE_MS: i64 = 120_000;
 
 /// Sets or clears a target's foreign-history problem. A listing failure is reported separately.
-pub(super) async fn report(member: &Member, spec: &BackupSpec, target: &BackupTarget) {
-    let (cluster_id, ancestors) = (
-        &member.cluster.record.cluster_id,
-        ancestors::current(&member.cluster).await,
-    );
+pub(super) async fn report(
+    member: &Member,
+    spec: &BackupSpec,
+    target: &BackupTarget,
+    ancestry: &Ancestry,
+) {
+    let cluster_id = &member.cluster.record.cluster_id;
     // Former hosts that return ship only segments until their next full backup is due. Listing segments is expensive.
     let with_segments = is_recent_restore(spec, member.cluster.restored_at_ms, time::wall_ms())
         || member.backup.is_failing(&target.id, Activity::History);
-    let former = ancestors
+    let former = ancestry
+        .timelines
         .iter()
         .rfind(|ancestor| with_segments && ancestor.from_ms < member.cluster.restored_at_ms);
     let read = target.with(|backend| async move {
-        match former {
-            Some(former) => Catalog::read_tail(&*backend, cluster_id, former.timeline).await,
-            None => Catalog::read_fulls(&*backend, cluster_id).await,
-        }
+        let former = former.map(|former| former.timeline);
+        Catalog::read_tail_of(&*backend, cluster_id, former).await
     });
-    let Some(catalog) = read.await.ok().filter(|_| !ancestors.is_empty()) else {
+    let Ok(catalog) = read.await else {
         return;
     };
-    let foreign = catalog.foreign(&ancestors);
+    let foreign = catalog.foreign(ancestry);
     let ids: Vec<&str> = foreign.iter().map(|(history, _)| &*history.id).collect();
     let found = (!ids.is_empty()).then(|| Problem {
         code: codes::FOREIGN_HISTORY.to_owned(),
@@ -67,8 +68,8 @@ pub(crate) async fn delete(
     id: &str,
     confirmed: bool,
 ) -> Result<Vec<String>, AgentError> {
-    let (cluster_id, (ancestors, complete)) =
-        (&cluster.record.cluster_id, ancestors::known(cluster).await);
+    let (cluster_id, (ancestry, complete)) =
+        (&cluster.record.cluster_id, lineage::known(cluster).await);
     if !complete {
         let cause = "etcd does not answer, so this cluster's own history is not known for certain";
         let advice = "run the command again once etcd serves; nothing was changed";
@@ -81,10 +82,9 @@ pub(crate) async fn delete(
     }
     let (mut found, mut unlisted) = (Vec::new(), Vec::new());
     for target in targets {
-        let read = target.with(|backend| async move { Catalog::read(&*backend, cluster_id).await });
-        match read.await {
-            Ok(catalog) => {
-                let part = deletable(&catalog, &ancestors, id, &target.id)?;
+        match lineage::read_checked(cluster, target, &ancestry).await {
+            Ok((catalog, _)) => {
+                let part = deletable(&catalog, &ancestry, id, &target.id)?;
                 found.extend(part.map(|(history, objects)| (target, history, objects)));
             }
             Err(error) => unlisted.push(format!(
@@ -131,7 +131,13 @@ pub(crate) async fn delete(
         // Full backups last: `status` reports the history until they are gone.
         let segments = objects.segments.iter().rev().map(|s| s.path(cluster_id));
         let fulls = objects.fulls.iter().map(|(f, _)| f.path(cluster_id));
-        let paths: Vec<String> = segments.chain(fulls).collect();
+        let own_writers = ancestry.records.iter().map(|record| record.branch.writer);
+        let (own_writers, timelines): (Vec<_>, _) = (own_writers.collect(), objects.timelines());
+        let records = objects.records().filter(|record| {
+            timelines.contains(&record.timeline) && !own_writers.contains(&record.branch.writer)
+        });
+        let records = records.map(|record| Entry::Record(record).path(cluster_id));
+        let paths: Vec<String> = segments.chain(fulls).chain(records).collect();
         target
             .with(|backend| async move { backend.delete(&paths).await })
             .await?;
@@ -143,19 +149,19 @@ pub(crate) async fn delete(
 /// The foreign history with the timeline `id`, provided that the target keeps a backup of this cluster without it.
 fn deletable(
     catalog: &Catalog,
-    ancestors: &[Ancestor],
+    ancestry: &Ancestry,
     id: &str,
     target: &str,
 ) -> Result<Option<(History, Catalog)>, AgentError> {
     let timeline = u64::from_str_radix(id, 16).ok();
     let found = catalog
-        .foreign(ancestors)
+        .foreign(ancestry)
         .into_iter()
         .find(|(history, objects)| {
             let mut fulls = objects.fulls.iter();
             history.id == id || fulls.any(|(full, _)| Some(full.timeline) == timeline)
         });
-    if found.is_some() && catalog.own(ancestors).fulls.is_empty() {
+    if found.is_some() && catalog.own(ancestry).fulls.is_empty() {
         let cause = format!("target {target} would be left without a backup of this cluster");
         let advice = "run `khactl backup create` first; nothing was changed";
         return Err(AgentError::new(

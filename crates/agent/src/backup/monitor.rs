@@ -4,14 +4,15 @@ use khactl_errors::codes;
 use khactl_model::spec::BackupSpec;
 use std::time::Duration;
 
-use super::histories;
 use super::prune::{Newest, prune};
 use super::targets::BackupTarget;
+use super::{histories, lineage};
 use crate::state::backup::Activity;
 use crate::state::member::Member;
 use crate::time;
 
 /// With two probes that take [`super::targets::ANSWER_TIMEOUT`] each, a target that hangs is reported within 95 s.
+/// Waiting for an etcd that is down adds 10 s.
 const PROBE_EVERY: Duration = Duration::from_secs(20);
 const REPROBE_AFTER: Duration = Duration::from_secs(5);
 /// Each attempt lists the whole target, and may download an archive.
@@ -22,7 +23,19 @@ pub(super) async fn run(member: &Member, spec: &BackupSpec, target: &BackupTarge
     let cluster_id = &member.cluster.record.cluster_id;
     let (mut failed_before, mut prune_due_ms) = (false, Some(0));
     loop {
-        let probe = target.with(|backend| async move { backend.probe(cluster_id).await });
+        let (ancestry, is_complete) = lineage::known(&member.cluster).await;
+        let probe = async {
+            target
+                .with(|backend| async move { backend.probe(cluster_id).await })
+                .await?;
+            // Also replaces the records that the target has lost.
+            lineage::publish(
+                &member.cluster,
+                target,
+                ancestry.records.last().copied().as_slice(),
+            )
+            .await
+        };
         let failure = probe.await.err();
         let is_full = failure
             .as_ref()
@@ -41,8 +54,8 @@ pub(super) async fn run(member: &Member, spec: &BackupSpec, target: &BackupTarge
             let pruned = prune(member, spec, target, Newest::Unverified).await;
             prune_due_ms = (!pruned).then(|| time::boot_ms() + PRUNE_RETRY_MS);
         }
-        if failure.is_none() {
-            histories::report(member, spec, target).await;
+        if failure.is_none() && is_complete {
+            histories::report(member, spec, target, &ancestry).await;
         }
         let delay = if failed_before {
             REPROBE_AFTER

@@ -6,7 +6,7 @@ use khactl_host::etcd::EtcdClient;
 use khactl_host::files::Owner;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::private_process::{PrivateProcess, binary};
@@ -52,15 +52,7 @@ impl EtcdTools {
         digests: &DigestCache,
         work: &WorkDir,
     ) -> Result<Self, AgentError> {
-        let arguments = &spec.control_plane.etcd.extra_args;
-        let limit = |name: &str| Some(format!("--{name}={}", arguments.get(name)?));
-        let tools = Self {
-            etcd: binary(spec, digests, "etcd").await?,
-            etcdutl: binary(spec, digests, "etcdutl").await?,
-            user: work::owner_of(ComponentName::Etcd).await?,
-            quota: khactl_plan::etcd_quota_bytes(spec),
-            request_limits: limit("max-request-bytes").into_iter().collect(),
-        };
+        let tools = Self::find(spec, digests).await?;
         let help = ["snapshot", "restore", "--help"].map(str::to_owned);
         let process =
             PrivateProcess::start(work, &tools.etcdutl, &help, tools.user, &work.path(""))?;
@@ -74,6 +66,36 @@ impl EtcdTools {
             ));
         }
         Ok(tools)
+    }
+
+    /// [`Self::of`] for work that bumps no revision.
+    pub(super) async fn find(spec: &ValidSpec, digests: &DigestCache) -> Result<Self, AgentError> {
+        let arguments = &spec.control_plane.etcd.extra_args;
+        let limit = |name: &str| Some(format!("--{name}={}", arguments.get(name)?));
+        Ok(Self {
+            etcd: binary(spec, digests, "etcd").await?,
+            etcdutl: binary(spec, digests, "etcdutl").await?,
+            user: work::owner_of(ComponentName::Etcd).await?,
+            quota: khactl_plan::etcd_quota_bytes(spec),
+            request_limits: limit("max-request-bytes").into_iter().collect(),
+        })
+    }
+
+    /// The highest revision in a database file that no etcd has open; 0 if etcdutl does not print it.
+    pub(super) async fn revision_of(
+        &self,
+        work: &WorkDir,
+        database: &Path,
+    ) -> Result<i64, AgentError> {
+        let database = database.display().to_string();
+        let arguments = ["snapshot", "status", "--write-out=json", &database].map(str::to_owned);
+        let process =
+            PrivateProcess::start(work, &self.etcdutl, &arguments, self.user, &work.path(""))?;
+        let output = tokio::time::timeout(START_TIMEOUT, process.finish()).await;
+        let output = output.unwrap_or_else(|_| Ok(String::new()))?;
+        let revision =
+            |line| serde_json::from_str::<serde_json::Value>(line).ok()?["revision"].as_i64();
+        Ok(output.lines().find_map(revision).unwrap_or(0))
     }
 
     /// Starts etcd on the data in `work`'s subdirectory `name`, which may grow to `size`. `urls` are further client URLs.

@@ -149,14 +149,8 @@ impl PrivateProcess {
 
     fn failed(&self, how: &str) -> AgentError {
         let output = self.output();
-        let mut lines: Vec<String> = output
-            .lines()
-            .rev()
-            .take(LAST_LINES)
-            .map(|line| line.chars().take(500).collect())
-            .collect();
-        lines.push(format!("{} failed: {how}", self.name));
-        lines.reverse();
+        let mut lines = vec![format!("{} failed: {how}", self.name)];
+        lines.extend(telling_lines(&output).map(|line| line.chars().take(500).collect()));
         let advice = "check this host's memory and disk space, and that the bundle matches the backup's versions";
         AgentError::new(
             codes::PRIVATE_PROCESS_FAILED,
@@ -164,5 +158,54 @@ impl PrivateProcess {
             lines.join("\n"),
             advice,
         )
+    }
+}
+
+/// The first fatal line, which a stack trace can push far from the end, and the last lines.
+fn telling_lines(output: &str) -> impl Iterator<Item = &str> {
+    let lines: Vec<_> = output.lines().collect();
+    let (earlier, last) = lines.split_at(lines.len().saturating_sub(LAST_LINES));
+    let is_fatal = |line: &&&str| {
+        let mut starts = [
+            "fatal error: ",
+            r#"{"level":"fatal""#,
+            r#"{"level":"panic""#,
+        ]
+        .iter();
+        starts.any(|start| line.starts_with(start))
+    };
+    // Go prints a panic's own text after etcd has logged it with a long stack trace.
+    let panic = earlier.iter().find(|line| line.starts_with("panic: "));
+    let fatal = panic.or_else(|| earlier.iter().find(is_fatal));
+    fatal
+        .into_iter()
+        .chain(last)
+        .copied()
+        .collect::<Vec<_>>()
+        .into_iter()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fatal_line_is_quoted_although_a_stack_trace_follows_it() {
+        let trace = "\ngoroutine 1 [running]:\nmain.a()\n\ta.go:1\nmain.b()\n\tb.go:2";
+        let logged = r#"{"level":"panic","msg":"execute job failed"}"#;
+        let panic = "panic: unmarshal should never fail";
+        let fatal = r#"{"level":"fatal","msg":"cannot open the database"}"#;
+        for (output, first) in [
+            (format!("{{}}\n{logged}\n{panic}{trace}"), panic),
+            (format!("{{}}\n{fatal}{trace}"), fatal),
+            (format!("{fatal}\n"), fatal),
+            (trace.to_owned(), "\ta.go:1"),
+        ] {
+            let lines: Vec<_> = telling_lines(&output).collect();
+            assert_eq!(
+                (lines[0], lines.last().copied()),
+                (first, output.lines().last())
+            );
+        }
     }
 }

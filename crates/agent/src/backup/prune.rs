@@ -1,13 +1,13 @@
 //! Deletes the backups of a target that the retention no longer keeps.
 
-use khactl_backup::{Catalog, Keys, Retention, read_archive};
+use khactl_backup::{Ancestry, Keys, Retention, read_archive};
 use khactl_model::spec::BackupSpec;
 use khactl_plan::maintenance::backup::is_recent_restore;
 use std::fs::File;
 
 use super::targets::BackupTarget;
 use super::work::{WorkDir, require_space, usable_space};
-use super::{ancestors, backup_error, blocking, create, io_error};
+use super::{backup_error, blocking, create, io_error, lineage};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::cluster::Cluster;
@@ -38,7 +38,11 @@ pub(super) async fn prune(
     if member.cluster.restored_at_ms.abs_diff(time::wall_ms()) < AFTER_RESTORE_MS {
         return false;
     }
-    let failure = delete_expired(&member.cluster, spec, target, newest)
+    // Without etcd's cluster ID, the newest history may look like another cluster's.
+    let (ancestry, true) = lineage::known(&member.cluster).await else {
+        return false;
+    };
+    let failure = delete_expired(&member.cluster, spec, target, &ancestry, newest)
         .await
         .err();
     target.set_problem(member, Activity::Prune, failure.as_ref());
@@ -49,11 +53,12 @@ async fn delete_expired(
     cluster: &Cluster,
     spec: &BackupSpec,
     target: &BackupTarget,
+    ancestry: &Ancestry,
     newest: Newest,
 ) -> Result<(), AgentError> {
     let cluster_id = &cluster.record.cluster_id;
-    let read = target.with(|backend| async move { Catalog::read(&*backend, cluster_id).await });
-    let catalog = read.await?;
+    let (catalog, checked) = lineage::read_checked(cluster, target, ancestry).await?;
+    lineage::replace_damaged(cluster, target, ancestry, &checked.damaged).await?;
     let (kept, unverified) = (spec.retention, newest == Newest::Unverified);
     // If the newest is on another host, or this disk is too full for a copy, it cannot be verified, so the one before it stays too.
     let largest = catalog.fulls.iter().map(|(_, size)| *size).max();
@@ -67,12 +72,13 @@ async fn delete_expired(
         weekly: kept.weekly,
         monthly: kept.monthly,
     };
-    let ancestors = ancestors::current(cluster).await;
     let is_recent = is_recent_restore(spec, cluster.restored_at_ms, time::wall_ms());
-    let catalog = catalog.without_shared(&ancestors, cluster.restored_at_ms, is_recent);
-    let expired = &catalog.prunable(&retention, cluster_id, &ancestors);
+    let catalog = catalog
+        .without_shared(ancestry, cluster.restored_at_ms, is_recent)
+        .without_unconfirmed(ancestry, &checked);
+    let expired = &catalog.prunable(&retention, cluster_id, ancestry);
     if unverified && verifiable && !expired.is_empty() {
-        let fulls = catalog.own(&ancestors).fulls.into_iter();
+        let fulls = catalog.own(ancestry).fulls.into_iter();
         let mut fulls = fulls.map(|(full, size)| (full.path(cluster_id), size));
         if let Some((path, size)) = fulls.rfind(|(path, _)| !expired.contains(path)) {
             verify(cluster, target, &path, size).await?;

@@ -11,10 +11,11 @@ use khactl_plan::maintenance::backup::{self, full_is_due};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-use super::ancestors;
 use super::contents::{Contents, DIGEST_DIGITS};
-use super::create::{self, CONTEXT};
+use super::create::CONTEXT;
 use super::full::{self, Uploads};
+use super::lineage;
+use super::resume::Refill;
 use super::spool::Spool;
 use super::targets::BackupTarget;
 use crate::error::{AgentError, problem};
@@ -49,6 +50,13 @@ impl Backoff {
         self.delay_ms = (self.delay_ms * 2).clamp(FIRST_DELAY_MS, max_ms);
         self.until_ms = time::boot_ms() + self.delay_ms;
     }
+}
+
+/// When a target is listed next, and the hole that is being filled.
+#[derive(Debug, Clone, Copy, Default)]
+struct Check {
+    backoff: Backoff,
+    refill: Refill,
 }
 
 /// Never returns. `starts` changes whenever the shipper has (re)started, which may have left a gap.
@@ -87,12 +95,12 @@ async fn take_when_due<'a>(
     background: &mpsc::Sender<Uploads<'a>>,
 ) {
     let _ = starts.wait_for(|count| *count > 0).await;
-    let (mut retry, mut checks) = (Backoff::default(), vec![Backoff::default(); targets.len()]);
+    let (mut retry, mut checks) = (Backoff::default(), vec![Check::default(); targets.len()]);
     let (mut inputs, mut inputs_due_ms) = (String::new(), 0);
     loop {
         if starts.has_changed().unwrap_or(false) {
             starts.mark_unchanged();
-            checks.fill(Backoff::default());
+            check_now(&mut checks);
         }
         let is_due =
             |inputs: &str| full_is_due(backup, &member.cluster.state(), inputs, time::wall_ms());
@@ -108,7 +116,7 @@ async fn take_when_due<'a>(
         }
         if !is_due(&inputs) {
             retry = Backoff::default();
-            let needing_full = needing_full(member, targets, spool, &mut checks).await;
+            let needing_full = needing_full(member, backup, targets, spool, &mut checks).await;
             if needing_full.is_empty() {
                 member.backup.note("", Activity::Full, None);
             }
@@ -123,11 +131,17 @@ async fn take_when_due<'a>(
             let last = member.cluster.state().backups.last_full.clone();
             let kind = kind_of_due(&backup.schedule, last.as_ref(), &inputs, time::wall_ms());
             take(member, backup, targets, kind, true, background).await;
-            checks.fill(Backoff::default());
+            check_now(&mut checks);
             // The backoff is reset as soon as no backup is due.
             retry.wait(RETRY_MAX_MS);
         }
         time::tick(POLL_INTERVAL).await;
+    }
+}
+
+fn check_now(checks: &mut [Check]) {
+    for check in checks {
+        check.backoff = Backoff::default();
     }
 }
 
@@ -194,13 +208,14 @@ pub(super) fn report_failure(member: &Member, activity: Activity, failure: Optio
 /// Returns the targets that need a full backup, and its kind, among those due for a check.
 async fn needing_full(
     member: &Member,
+    backup: &BackupSpec,
     targets: &[BackupTarget],
     spool: &Spool,
-    checks: &mut [Backoff],
+    checks: &mut [Check],
 ) -> Vec<(BackupTarget, FullKind)> {
     // A target that fails its probe could not take a backup, and listing it could delay the next one.
-    let is_due = |target: &BackupTarget, check: &Backoff| {
-        check.has_elapsed()
+    let is_due = |target: &BackupTarget, check: &Check| {
+        check.backoff.has_elapsed()
             && !target.is_uploading()
             && !member.backup.is_failing(&target.id, Activity::Probe)
     };
@@ -211,18 +226,11 @@ async fn needing_full(
     {
         return Vec::new();
     }
-    let position = async {
-        create::etcd(CONTEXT, &member.cluster)
-            .ok()?
-            .position()
-            .await
-            .ok()
-    };
-    let Some(position) = position.await else {
+    lineage::update(&member.cluster).await;
+    let (ancestry, true) = &lineage::known(&member.cluster).await else {
         return Vec::new();
     };
-    ancestors::update(&member.cluster).await;
-    let timeline = create::timeline(&member.cluster.state(), position.cluster_id);
+    let timeline = ancestry.records.last().map(|record| record.timeline);
     let newest_ms = member
         .cluster
         .state()
@@ -240,22 +248,34 @@ async fn needing_full(
             let catching_up = spool.has_backlog(target);
             let cluster_id = &member.cluster.record.cluster_id;
             let read = target.with(|backend| async move {
-                Catalog::read_tail(&*backend, cluster_id, timeline).await
+                Catalog::read_recent(&*backend, cluster_id, ancestry).await
             });
             let catalog = read.await;
             target.set_problem(member, Activity::List, catalog.as_ref().err());
             let Ok(catalog) = catalog else {
-                check.wait(RECHECK_MAX_MS);
+                check.backoff.wait(RECHECK_MAX_MS);
                 return None;
             };
-            let tail = catalog.tail(timeline);
+            let tail = catalog.tail(ancestry);
+            let holes = catalog.holes(ancestry, backup.retention.count.min(2) as usize);
+            // Segments may yet fill a hole.
+            let is_filling = !holes.is_empty()
+                && backup.continuous
+                && (catching_up || check.refill.advance(member, &target.id, &holes));
+            let tail = tail.filter(|tail| Some(tail.full.timeline) == timeline);
             let lacks = tail.is_none_or(|tail| {
-                tail.full.created_at_ms < newest_ms || (tail.gap && !catching_up)
+                tail.full.created_at_ms < newest_ms || (tail.gap && !is_filling)
             });
             if !lacks {
                 target.set_problem(member, Activity::Full, None);
             }
-            check.wait(if lacks { RETRY_MAX_MS } else { CHECK_MAX_MS });
+            check
+                .backoff
+                .wait(match (lacks, is_filling && !catching_up) {
+                    (true, _) => RETRY_MAX_MS,
+                    (false, true) => FIRST_DELAY_MS,
+                    (false, false) => CHECK_MAX_MS,
+                });
             // Otherwise nothing would ever expire in a target that keeps missing the scheduled backups.
             let missed_counted = FullKind::of(newest_ms) == Some(FullKind::Counted)
                 && tail.is_some_and(|tail| tail.full.created_at_ms < newest_ms);

@@ -1,7 +1,6 @@
 //! Continuous backup: follows every change in etcd and spools it in segments.
 
-use futures::future::join_all;
-use khactl_backup::{Catalog, Change, Mark, Recipients, SegmentBuilder, Signer};
+use khactl_backup::{Change, Lineage, Mark, Recipients, SegmentBuilder, Signer, timeline};
 use khactl_errors::codes;
 use khactl_host::etcd::{EtcdClient, KeyChange, Position, Watched};
 use khactl_model::spec::{BackupSpec, ValidSpec};
@@ -9,12 +8,12 @@ use khactl_model::state::ClusterState;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval};
 
 use super::schedule::report_failure;
 use super::spool::Spool;
 use super::targets::BackupTarget;
-use super::{ancestors, backup_error, blocking, context, create};
+use super::{backup_error, blocking, context, create, lineage, resume};
 use crate::error::{AgentError, host_error};
 use crate::state::backup::Activity;
 use crate::state::member::Member;
@@ -31,7 +30,6 @@ const SEGMENT_BYTES: usize = 4 << 20;
 const STALL_MS: u64 = 15_000;
 /// Shorter failures, such as an etcd restart or an election, are not reported.
 const TOLERATED_MS: u64 = 15_000;
-const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// Earlier versions can silently drop a delete at the revision of a compaction.
 const ETCD_MIN_VERSION: [u32; 3] = [3, 5, 16];
@@ -47,7 +45,20 @@ pub(super) struct Unshipped {
     builder: SegmentBuilder,
     /// The state at the last mark, which gives the timeline and its keys.
     state: Arc<ClusterState>,
+    /// The lineage up to that timeline.
+    lineage: Lineage,
     marked_ms: u64,
+}
+
+impl Unshipped {
+    /// Whether `lineage` ends with the same etcd data. After a recovery in place, etcd's cluster ID does not tell.
+    fn has_data_of(&self, lineage: &Lineage) -> bool {
+        let branch = |lineage: &Lineage| {
+            let record = lineage.current()?;
+            Some((record.branch.writer, record.branch.sequence))
+        };
+        branch(&self.lineage) == branch(lineage)
+    }
 }
 
 struct Shipper<'a> {
@@ -58,8 +69,8 @@ struct Shipper<'a> {
     recipients: Recipients,
     started: &'a watch::Sender<u64>,
     building: &'a mut Option<Unshipped>,
-    /// The last revisions of the other targets, lowest last. The watch resumes from the next one if its revision was compacted.
-    later_starts: Vec<i64>,
+    /// The revision up to which the last watch found etcd's history compacted, until the next start is chosen; otherwise 0.
+    compacted: i64,
     healthy_ms: u64,
 }
 
@@ -100,7 +111,7 @@ pub(super) async fn run(
         recipients,
         started,
         building,
-        later_starts: Vec::new(),
+        compacted: 0,
         healthy_ms: time::boot_ms(),
     };
     loop {
@@ -148,14 +159,16 @@ impl Shipper<'_> {
             .current_member()
             .await
             .map_err(failed)?;
-        let etcd_id = position.cluster_id;
-        if self
-            .building
-            .as_ref()
-            .is_none_or(|building| building.etcd_id != etcd_id)
-        {
-            self.later_starts = self.ends_of_targets(position).await;
-            self.begin(position);
+        let (etcd_id, state) = (position.cluster_id, self.member.cluster.state());
+        let past = lineage::derive(&self.member.cluster, &state, position);
+        let is_own = lineage::is_own_etcd(&self.member.cluster, &etcd).await;
+        let past = past
+            .filter(|_| is_own)
+            .ok_or_else(|| lineage::unsettled(CONTEXT))?;
+        self.building
+            .take_if(|left| !left.has_data_of(&past.lineage));
+        if self.building.is_none() {
+            self.begin(state, past, position).await;
         }
         let mut watch = etcd.watch(self.revision() + 1).await.map_err(failed)?;
         let mut marks = interval(MARK_EVERY);
@@ -169,13 +182,12 @@ impl Shipper<'_> {
                         current_ms = time::boot_ms();
                     }
                     Watched::Changes(..) => return Ok(()),
-                    Watched::Compacted => {
-                        tracing::warn!(revision = self.revision() + 1, "etcd has compacted changes that a backup target lacks");
-                        self.spool_segment().await?;
-                        self.begin(etcd.position().await.map_err(failed)?);
-                        return Ok(());
+                    Watched::Compacted(revision) => {
+                        self.compacted = revision;
+                        return self.begin_again().await;
                     }
                 },
+                () = self.member.backup.refill.notified() => return self.begin_again().await,
                 _ = marks.tick() => {
                     if create::suspects(self.member) != suspects {
                         return Ok(());
@@ -210,43 +222,20 @@ impl Shipper<'_> {
         }
     }
 
-    /// Candidate start revisions, highest first: each target's last revision on this timeline. Overlapping segments are harmless. If no
-    /// target has the timeline yet, uses the last revision of the previous one, so that the restorable range has no gap.
-    async fn ends_of_targets(&self, position: Position) -> Vec<i64> {
-        let state = self.member.cluster.state();
-        let timeline = create::timeline(&state, position.cluster_id);
-        let ends = self.ends_of(timeline).await;
-        let mut ends: Vec<i64> = ends.map(|end| end.min(position.revision)).collect();
-        let recorded = ancestors::recorded(&state, &self.member.cluster.sealing());
-        let previous = recorded.iter().rfind(|other| other.timeline != timeline);
-        if let Some(previous) = previous.filter(|_| ends.is_empty()) {
-            let end = self.ends_of(previous.timeline).await.max();
-            ends.extend(end.filter(|end| (0..LAG_MAX).contains(&(position.revision - end))));
-        }
-        ends.sort_unstable_by(|one, other| other.cmp(one));
-        ends.dedup();
-        ends
-    }
-
-    async fn ends_of(&self, timeline: u64) -> impl Iterator<Item = i64> + use<> {
-        let (cluster_id, mut reads) = (&self.member.cluster.record.cluster_id, Vec::new());
-        for target in self.targets {
-            let read = target.with(move |backend| async move {
-                Catalog::read_tail(&*backend, cluster_id, timeline).await
-            });
-            reads.push(async move { timeout(LIST_TIMEOUT, read).await.ok()?.ok()?.tail(timeline) });
-        }
-        let tails = join_all(reads).await.into_iter().flatten();
-        tails.map(|tail| tail.revision)
-    }
-
-    /// Continues where the next target ends, or else at the current revision.
-    fn begin(&mut self, position: Position) {
-        let after = self.later_starts.pop().unwrap_or(position.revision);
-        let state = self.member.cluster.state();
+    /// Continues after the lowest revision that a target needs.
+    async fn begin(&mut self, state: Arc<ClusterState>, past: lineage::Past, position: Position) {
+        let available = std::mem::take(&mut self.compacted)..=position.revision;
+        let after = resume::after(
+            self.member,
+            self.targets,
+            self.spool,
+            &past.ancestry(),
+            available,
+        )
+        .await;
         let builder = SegmentBuilder::new(
             &self.member.cluster.record.cluster_id,
-            create::timeline(&state, position.cluster_id),
+            timeline(&state, position.cluster_id),
             after,
             time::wall_ms(),
         );
@@ -254,9 +243,17 @@ impl Shipper<'_> {
             etcd_id: position.cluster_id,
             builder,
             state,
+            lineage: past.lineage,
             marked_ms: time::boot_ms(),
         });
         self.started.send_modify(|count| *count += 1);
+    }
+
+    /// Spools what has arrived, and lets the next watch begin where the targets need it.
+    async fn begin_again(&mut self) -> Result<(), AgentError> {
+        self.spool_segment().await?;
+        *self.building = None;
+        Ok(())
     }
 
     fn revision(&self) -> i64 {
@@ -293,10 +290,20 @@ impl Shipper<'_> {
                 && position.revision - building.builder.revision() < LAG_MAX
         };
         if let Some(building) = self.building.as_mut().filter(same_data) {
-            // A new key changes the timeline between two segments, and leaves no hole.
-            (building.state, building.marked_ms) = (self.member.cluster.state(), time::boot_ms());
-            let timeline = create::timeline(&building.state, building.etcd_id);
-            building.builder.set_timeline(timeline);
+            let state = self.member.cluster.state();
+            let timeline = timeline(&state, building.etcd_id);
+            if building
+                .lineage
+                .current()
+                .is_none_or(|last| last.timeline != timeline)
+            {
+                // A new key changes the timeline between two segments, and leaves no hole.
+                let past = lineage::derive(&self.member.cluster, &state, position);
+                let same = past.filter(|past| building.has_data_of(&past.lineage));
+                building.lineage = same.ok_or_else(|| lineage::unsettled(CONTEXT))?.lineage;
+                building.builder.set_timeline(timeline);
+            }
+            (building.state, building.marked_ms) = (state, time::boot_ms());
             building.builder.mark(Mark {
                 at_ms: time::wall_ms(),
                 revision: position.revision,
@@ -311,6 +318,7 @@ impl Shipper<'_> {
             return Ok(());
         };
         if let Some(mut segment) = building.builder.cut() {
+            segment.lineage = building.lineage.repeated();
             let path = segment.name().path(&self.member.cluster.record.cluster_id);
             let (state, spec) = (Arc::clone(&building.state), self.spec.clone());
             let sealing = self.member.cluster.sealing_keys.of(&state);
@@ -328,7 +336,7 @@ impl Shipper<'_> {
             let bytes = sealed
                 .await
                 .map_err(|error| backup_error(CONTEXT, &error))?;
-            self.spool.add(&path, bytes).await?;
+            self.spool.add(self.member, &path, bytes).await?;
         }
         *self.building = Some(building);
         Ok(())

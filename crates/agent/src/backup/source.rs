@@ -1,6 +1,8 @@
 //! Fetches a backup and verifies all of it. Nothing but a temporary directory is written.
 
-use khactl_backup::{Ancestor, Catalog, Chain, Keys, Manifest, Point, Target, fold, read_archive};
+use khactl_backup::{
+    Ancestry, Catalog, Chain, Keys, Manifest, Origin, Point, Target, fold, read_archive,
+};
 use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use std::fs::File;
@@ -40,10 +42,10 @@ pub(crate) struct Selection {
     pub cluster_id: Option<String>,
     /// The history that the operator has chosen.
     pub history: Option<String>,
-    /// The running cluster's timelines, used if `history` is unset. If empty, the source must hold only one history.
-    pub ancestors: Vec<Ancestor>,
-    /// Whether `ancestors` is known to end with the current timeline.
-    pub ancestors_complete: bool,
+    /// The running cluster's past, used if `history` is unset. If empty, the source must hold only one history.
+    pub ancestry: Ancestry,
+    /// Whether `ancestry` is known to end with the current timeline.
+    pub ancestry_complete: bool,
     /// `None`, for a drill: the newest that can be restored, also if a gap follows it, and never from an older full backup.
     pub point: Option<Point>,
     pub keys: Keys,
@@ -56,9 +58,12 @@ pub(crate) struct Verified {
     pub manifest: Manifest,
     pub contents: Contents,
     pub data: Data,
-    /// The revision and time of the restored data.
-    pub revision: i64,
+    /// The timeline and revision of the restored data.
+    pub origin: Origin,
+    /// Its time.
     pub at_ms: i64,
+    /// The history that it was chosen from; empty for a single archive.
+    pub history: Catalog,
     pub warnings: Vec<String>,
 }
 
@@ -101,7 +106,11 @@ impl Verified {
                 snapshot_revision: description.revision_from,
                 highest_revision: description.revision,
             },
-            revision: description.revision,
+            origin: Origin {
+                timeline: description.timeline,
+                revision: description.revision,
+            },
+            history: Catalog::default(),
             at_ms: description.created_at_ms,
             manifest,
             contents,
@@ -118,15 +127,27 @@ async fn verify_target(
 ) -> Result<Verified, AgentError> {
     let failed = |error: khactl_backup::Error| backup_error(CONTEXT, &error);
     let cluster_id = cluster_in(target, wanted.cluster_id.as_deref()).await?;
-    let all = Catalog::read(target, &cluster_id).await.map_err(failed)?;
-    let catalog = match &wanted.history {
-        None if !wanted.ancestors.is_empty() => {
-            if !wanted.ancestors_complete {
-                all.refuse_successor(&wanted.ancestors).map_err(failed)?;
-            }
-            all.own(&wanted.ancestors)
+    let mut all = Catalog::read(target, &cluster_id).await.map_err(failed)?;
+    let (ancestry, scratch) = (&wanted.ancestry, work.path(DOWNLOAD));
+    let is_own = wanted.history.is_none() && !ancestry.is_empty();
+    note.send_replace("checking the lineage".to_owned());
+    let scratch = Some(&*scratch).filter(|_| !is_own);
+    let checked = all
+        .check_lineage(
+            target,
+            &cluster_id,
+            (&wanted.keys, &[]),
+            &ancestry.records,
+            scratch,
+        )
+        .await;
+    let catalog = if is_own {
+        if !wanted.ancestry_complete {
+            all.refuse_successor(&ancestry.timelines).map_err(failed)?;
         }
-        id => all.history(id.as_deref()).map_err(failed)?,
+        all.own(ancestry)
+    } else {
+        all.history(wanted.history.as_deref()).map_err(failed)?
     };
     let chosen = match wanted.point {
         Some(point) => catalog.choose(point),
@@ -173,6 +194,8 @@ async fn verify_target(
             chain.full.file_name()
         )
     }));
+    verified.warnings.extend(checked.warning());
+    verified.history = catalog;
     Ok(verified)
 }
 
@@ -232,7 +255,11 @@ async fn add_segments(
         |done, all| drop(note.send_replace(format!("verified {done} of {all} segments")));
     let folded = fold(target, chain, manifest, &wanted.keys, &changes, &progress).await;
     let folded = folded.map_err(|error| backup_error(CONTEXT, &error))?;
-    (verified.revision, verified.at_ms) = (folded.revision, folded.at_ms);
+    verified.origin = Origin {
+        timeline: folded.timeline,
+        revision: folded.revision,
+    };
+    verified.at_ms = folded.at_ms;
     let state = Arc::make_mut(&mut contents.state);
     context::drop_spent_tokens(state, chain.point, is_newest, folded.tokens.as_ref());
     verified.warnings =

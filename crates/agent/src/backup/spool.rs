@@ -2,7 +2,7 @@
 //! even if this host is no longer the backup host.
 
 use futures::future::join_all;
-use khactl_backup::{Reserve, SegmentName};
+use khactl_backup::{Keys, Reserve, Segment, SegmentName};
 use khactl_host::network::disk_space;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::targets::BackupTarget;
 use super::work::{remove, require_space};
-use super::{blocking, io_error};
+use super::{blocking, create, io_error, lineage, resume};
 use crate::config::{BACKUP_SPOOL, Config};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
@@ -61,8 +61,13 @@ impl Spool {
     }
 
     /// Queues the segment with that object path for every target. The queues share one hard-linked copy.
-    pub(super) async fn add(&self, path: &str, bytes: Vec<u8>) -> Result<(), AgentError> {
-        self.trim_backlog(bytes.len() as u64).await;
+    pub(super) async fn add(
+        &self,
+        member: &Member,
+        path: &str,
+        bytes: Vec<u8>,
+    ) -> Result<(), AgentError> {
+        self.trim_backlog(member, bytes.len() as u64).await;
         require_space(CONTEXT, &self.root, bytes.len() as u64)?;
         let name = path.rsplit('/').next().unwrap_or_default().to_owned();
         let (root, queues) = (self.root.clone(), self.queues.clone());
@@ -97,7 +102,7 @@ impl Spool {
     }
 
     /// Trims the backlog of lagging targets, to preserve disk space for etcd and the other targets.
-    async fn trim_backlog(&self, size: u64) {
+    async fn trim_backlog(&self, member: &Member, size: u64) {
         let short =
             disk_space(&self.root).is_ok_and(|space| space.free < self.reserve.bytes(space.total));
         let limit = if short {
@@ -108,16 +113,36 @@ impl Spool {
         let size = size.next_multiple_of(BLOCK_BYTES);
         if self.bytes.fetch_add(size, Ordering::Relaxed) + size > limit {
             let queues = self.queues.clone();
-            let longest =
-                blocking(move || queues.iter().map(|queue| trim(queue, size, limit)).max());
-            self.bytes
-                .store(longest.await.unwrap_or(0) + size, Ordering::Relaxed);
+            let trim_all = move || {
+                queues
+                    .iter()
+                    .map(|queue| trim(queue, size, limit))
+                    .collect()
+            };
+            let (trimmed, mut longest): (Vec<_>, _) = (blocking(trim_all).await, 0);
+            for (queue, (bytes, dropped_after)) in self.queues.iter().zip(trimmed) {
+                longest = bytes.max(longest);
+                if let Some(revision) = dropped_after {
+                    let target = queue.file_name().unwrap_or_default().to_string_lossy();
+                    let cause =
+                        "the target did not keep up, so its oldest waiting segments were dropped";
+                    resume::report_gap(member, &target, revision, cause);
+                }
+            }
+            self.bytes.store(longest + size, Ordering::Relaxed);
         }
     }
 
     /// Whether a target's queue holds more than the latest segment.
     pub(super) fn has_backlog(&self, target: &BackupTarget) -> bool {
         fs::read_dir(self.root.join(&target.id)).is_ok_and(|mut entries| entries.nth(1).is_some())
+    }
+
+    /// The segments that wait for a target.
+    pub(super) async fn queued(&self, target: &BackupTarget) -> Vec<SegmentName> {
+        let queue = self.root.join(&target.id);
+        let waiting = blocking(move || waiting(&queue)).await;
+        waiting.into_iter().map(|(name, _)| name).collect()
     }
 
     /// Uploads a target's queue, oldest first. Never returns.
@@ -151,6 +176,7 @@ async fn drain(
     for batch in waiting.chunks(CONCURRENT_UPLOADS) {
         let mut uploads = Vec::new();
         for (name, file) in batch {
+            publish_record(member, target, name, file).await?;
             uploads.push(target.with(move |backend| async move {
                 backend
                     .put(&name.path(&member.cluster.record.cluster_id), file)
@@ -165,6 +191,27 @@ async fn drain(
             .into_iter()
             .collect::<Result<(), _>>()?;
     }
+    Ok(())
+}
+
+/// Uploads the record of a timeline before its first segment. The segment has it, even if the cluster has since left that timeline.
+async fn publish_record(
+    member: &Member,
+    target: &BackupTarget,
+    name: &SegmentName,
+    file: &Path,
+) -> Result<(), AgentError> {
+    if target.published.lock().await.contains(&name.timeline) {
+        return Ok(());
+    }
+    let (file, keys) = (
+        file.to_owned(),
+        create::with_cluster_keys(&member.cluster, Keys::default()),
+    );
+    let repeated = blocking(move || Segment::lineage(&fs::read(file).ok()?, &keys).ok()).await;
+    lineage::publish(&member.cluster, target, &repeated.unwrap_or_default()).await?;
+    // A segment that an older agent left has no record.
+    target.published.lock().await.insert(name.timeline);
     Ok(())
 }
 
@@ -184,25 +231,25 @@ fn waiting(queue: &Path) -> Vec<(SegmentName, PathBuf)> {
 }
 
 /// If `size` more bytes would take a queue beyond `limit`, drops its oldest segments down to half of that. Returns the disk space
-/// of the rest.
-fn trim(queue: &Path, size: u64, limit: u64) -> u64 {
-    let files = waiting(queue).into_iter().filter_map(|(_, file)| {
+/// of the rest, and the revision before the dropped ones.
+fn trim(queue: &Path, size: u64, limit: u64) -> (u64, Option<i64>) {
+    let files = waiting(queue).into_iter().filter_map(|(name, file)| {
         let space = file.metadata().ok()?.len().next_multiple_of(BLOCK_BYTES);
-        Some((file, space))
+        Some((name, file, space))
     });
     let files: Vec<_> = files.collect();
-    let mut total: u64 = files.iter().map(|(_, space)| space).sum();
+    let (mut total, mut dropped_after) = (files.iter().map(|(.., space)| space).sum::<u64>(), None);
     if total + size > limit {
-        tracing::warn!(queue = %queue.display(), "dropping the oldest segments of a backup target that does not keep up");
-        for (file, space) in files {
+        for (name, file, space) in files {
             if total <= limit / 2 {
                 break;
             }
             remove(&file);
             total -= space;
+            dropped_after.get_or_insert(name.first - 1);
         }
     }
-    total
+    (total, dropped_after)
 }
 
 #[cfg(test)]
@@ -222,8 +269,9 @@ mod tests {
             };
             fs::write(queue.path().join(name.file_name()), "small").unwrap();
         }
-        let trimmed = |limit| trim(queue.path(), BLOCK_BYTES, limit * BLOCK_BYTES) / BLOCK_BYTES;
-        assert_eq!((trimmed(9), trimmed(8)), (8, 4));
+        let trimmed = |limit| trim(queue.path(), BLOCK_BYTES, limit * BLOCK_BYTES);
+        assert_eq!(trimmed(9), (8 * BLOCK_BYTES, None));
+        assert_eq!(trimmed(8), (4 * BLOCK_BYTES, Some(0)));
         let left: Vec<_> = waiting(queue.path())
             .iter()
             .map(|(name, _)| name.last)

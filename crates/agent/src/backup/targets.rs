@@ -8,6 +8,7 @@ use khactl_model::spec::{BackupSpec, S3Spec, TargetSpec, ValidSpec};
 use khactl_model::state::Role;
 use khactl_model::status::Problem;
 use khactl_plan::etcd_quota_bytes;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -38,6 +39,8 @@ pub(crate) struct BackupTarget {
     pub backend: Result<Arc<dyn Target>, AgentError>,
     /// Held while a full backup is stored here and the older ones are pruned.
     pub upload: Arc<Mutex<()>>,
+    /// The timelines whose records this host has seen here. Held while it uploads records.
+    pub(super) published: Arc<Mutex<BTreeSet<u64>>>,
     /// For a share: its spec, and [`Safeguards::established`].
     share: Option<(TargetSpec, Arc<AtomicBool>)>,
 }
@@ -141,6 +144,7 @@ pub(crate) fn open_targets(cluster: &Cluster, spec: &BackupSpec) -> Vec<BackupTa
             readable,
             backend: found,
             upload: Arc::default(),
+            published: Arc::default(),
             share: share.clone(),
         };
         let supervised = |inner, location: &str| -> Arc<dyn Target> {

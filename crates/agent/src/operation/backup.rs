@@ -15,7 +15,7 @@ use super::ProgressSender;
 use super::progress::Progress;
 use crate::backup::targets::{self, configured, open_targets};
 use crate::backup::{
-    ProgressText, ancestors, blocking, create, drill, full, histories, managed_spec,
+    ProgressText, blocking, create, drill, full, histories, lineage, managed_spec,
 };
 use crate::error::AgentError;
 use crate::pki::issue;
@@ -152,16 +152,18 @@ pub(crate) async fn list(cluster: &Cluster) -> Result<Vec<Listing>, AgentError> 
         open_targets(cluster, configured(context, &spec)?),
         &cluster.record.cluster_id,
     );
-    let (ancestors, mut reads) = (&ancestors::current(cluster).await, Vec::new());
+    let (ancestry, mut reads) = (&lineage::known(cluster).await.0, Vec::new());
     for target in &targets {
+        let (name, location) = (&target.id, &target.location);
         reads.push(async move {
-            match &target.backend {
-                Ok(backend) => {
-                    Listing::read(&target.id, &target.location, &**backend, id, ancestors).await
+            match lineage::read_checked(cluster, target, ancestry).await {
+                Ok((catalog, _)) => Listing::of_own(name, location, id, &catalog, ancestry),
+                Err(error) if target.backend.is_ok() => {
+                    Listing::failed(name, location, id, error.cause)
                 }
                 Err(error) => Listing::failed(
-                    &target.id,
-                    &target.location,
+                    name,
+                    location,
                     id,
                     format!("{}; {}", error.cause, error.advice),
                 ),

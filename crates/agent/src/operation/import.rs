@@ -10,6 +10,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::spec::{KubernetesVersion, Mode, ValidSpec};
 use khactl_model::state::READ_KEYS;
 use khactl_pki::{CaName, ServiceAccountKeys};
+use khactl_plan::maintenance::backup::older_etcd;
 use khactl_plan::spec::encryption::{self, NO_ENCRYPTION};
 use khactl_plan::spec::kubeadm::{DIRECTORY, Draft, ENCRYPTION_FILE, Kubeadm, Source};
 use khactl_plan::spec::spec_files;
@@ -203,15 +204,8 @@ impl Import {
             .etcd_version
             .zip(self.spec().control_plane.bundle.as_ref())
             && let Ok(bundle) = Bundle::open(directory, &agent.digests).await
-            && let Some(ours) = KubernetesVersion::parse(&format!(
-                "v{}",
-                bundle.manifest().etcd.trim_start_matches('v')
-            ))
-            && ours.minor < theirs.minor
         {
-            lines.push(format!(
-                "the cluster runs etcd {theirs}, and the bundle's {ours} may not read its snapshot: use a bundle with the same minor version of etcd"
-            ));
+            lines.extend(older_etcd(&theirs.to_string(), &bundle.manifest().etcd));
         }
         lines
     }

@@ -8,12 +8,13 @@
 mod clean;
 mod running;
 
-use khactl_backup::{Directory, Keys, Point, S3Credentials};
+use khactl_backup::{Ancestry, Directory, Keys, Point, S3Credentials};
 use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::spec::{S3Spec, TargetSpec, ValidSpec};
 use khactl_model::state::OperationState;
+use khactl_plan::maintenance::backup::older_etcd;
 use khactl_plan::spec::encryption::storage_prefix;
 use khactl_proto::v1::{self, restore_request};
 use std::path::Path;
@@ -116,26 +117,19 @@ async fn verify(
     let mut wanted = Selection {
         cluster_id: given(&request.cluster_id),
         history: given(&request.history),
-        ancestors: Vec::new(),
-        ancestors_complete: true,
+        ancestry: Ancestry::default(),
+        ancestry_complete: true,
         point: Some(point(request)),
         keys,
         signer: given(&request.signer),
     };
     if let Some(cluster) = running {
-        (wanted.ancestors, wanted.ancestors_complete) =
-            crate::backup::ancestors::known(cluster).await;
+        (wanted.ancestry, wanted.ancestry_complete) = crate::backup::lineage::known(cluster).await;
         wanted.keys = crate::backup::create::with_cluster_keys(cluster, wanted.keys);
         wanted.signer.get_or_insert_with(|| {
             khactl_backup::Signer::derive(cluster.sealing().bytes()).fingerprint()
         });
-        if let Some(other) = wanted
-            .cluster_id
-            .replace(cluster.record.cluster_id.clone())
-            .filter(|id| *id != cluster.record.cluster_id)
-        {
-            return Err(source::other_cluster(&other, &cluster.record.cluster_id));
-        }
+        wanted.cluster_id = Some(cluster.record.cluster_id.clone());
     }
     let (source, note) = (open(running, request)?, ProgressText::default());
     let verify = source::verify(&agent.config, &source, wanted, &note);
@@ -152,6 +146,24 @@ fn point(request: &v1::RestoreRequest) -> Point {
         Some(restore_request::Point::ToTimeMs(at_ms)) => Point::Time(at_ms),
         Some(restore_request::Point::ToRevision(revision)) => Point::Revision(revision),
     }
+}
+
+/// The requested point, as an operation records it.
+fn point_text(request: &v1::RestoreRequest) -> String {
+    match point(request) {
+        Point::Latest => "latest".to_owned(),
+        Point::Time(at_ms) if at_ms % 1000 == 0 => time::utc_text(at_ms),
+        Point::Time(at_ms) => {
+            time::utc_text(at_ms).replace('Z', &format!(".{:03}Z", at_ms.rem_euclid(1000)))
+        }
+        Point::Revision(revision) => format!("revision {revision}"),
+    }
+}
+
+fn signer_digits(fingerprint: &str) -> String {
+    fingerprint
+        .trim_start_matches("sha256:")
+        .to_ascii_lowercase()
 }
 
 fn open(running: Option<&Cluster>, request: &v1::RestoreRequest) -> Result<Source, AgentError> {
@@ -273,13 +285,21 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Agent
     Ok(())
 }
 
+/// Warns if the etcd of `spec` is older than the backup's.
+async fn warn_of_older_etcd(verified: &Verified, spec: &ValidSpec, progress: &Progress<'_>) {
+    let ours = crate::backup::create::bundle_facts(spec).1;
+    if let Some(warning) = older_etcd(&verified.manifest.description.etcd, &ours) {
+        progress.warn(VERIFY, &warning).await;
+    }
+}
+
 /// Describes the restored state to the operator.
 fn described(verified: &Verified) -> String {
     let cluster = &verified.manifest.description.cluster_name;
     format!(
         "cluster {cluster} as of {} (revision {})",
         time::utc_text(verified.at_ms),
-        verified.revision
+        verified.origin.revision
     )
 }
 

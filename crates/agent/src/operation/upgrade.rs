@@ -2,6 +2,7 @@
 //! drives.
 
 mod checks;
+mod etcd;
 mod nodes;
 
 use khactl_backup::FullKind;
@@ -87,7 +88,8 @@ pub(crate) async fn apply(
                 replace_bundle(&member.cluster, actor, &plan.to).await?;
                 resume(upgrade)
             } else {
-                back_up(member, &spec, &progress).await?;
+                Box::pin(etcd::prepare(agent, member, &spec, &plan, &progress)).await?;
+                Box::pin(back_up(member, &spec, &progress)).await?;
                 nodes::record(&member.cluster, actor, &request.node_bundle, &plan.to).await?;
                 UpgradeCommand::Begin {
                     from: plan.from,
@@ -312,7 +314,7 @@ async fn back_up(
             None => safety_backup(member, &on_progress).await,
         }
     };
-    for warning in progress.during(BACKUP, &detail, take).await? {
+    for warning in progress.during(BACKUP, &detail, Box::pin(take)).await? {
         progress.warn(BACKUP, &warning).await;
     }
     progress.finish(BACKUP).await;

@@ -33,6 +33,8 @@ pub struct BackupView {
     pub full: tokio::sync::Mutex<()>,
     /// Held during a drill.
     pub drill: tokio::sync::Mutex<()>,
+    /// Asks the shipper to read the changes that a target lacks from etcd again.
+    pub refill: tokio::sync::Notify,
     inner: Mutex<Inner>,
 }
 

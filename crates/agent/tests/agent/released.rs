@@ -11,7 +11,7 @@ use khactl_agent::ClusterMachine;
 use khactl_agent::Config;
 use khactl_agent::LocalStore;
 use khactl_backup::{
-    Catalog, Directory, Keys, Manifest, Point, Target, check_snapshot, fold, read_archive,
+    Catalog, Checked, Directory, Keys, Manifest, Point, Target, check_snapshot, fold, read_archive,
     read_changes,
 };
 use khactl_host::process::Processes;
@@ -29,6 +29,7 @@ use tonic::transport::{Channel, Endpoint};
 
 const V0_1: &str = "7028f28";
 const V0_2: &str = "f91fb41";
+const V0_3: &str = "99def9a3";
 
 /// The stored host is the only member.
 struct NoPeers;
@@ -124,14 +125,18 @@ async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) {
         let count = |snapshot: &Value| snapshot["state"][list].as_object().unwrap().len();
         assert_eq!(count(&snapshot), count(&then), "{list}");
     }
-    let (level, specs) = if commit == V0_1 { (0, 3) } else { (1, 2) };
+    let (level, specs) = match commit {
+        V0_1 => (0, 3),
+        V0_2 => (1, 2),
+        _ => (2, 1),
+    };
     assert_eq!((state.feature_level, state.specs.len()), (level, specs));
     for stored in &state.specs {
         let written = ClusterSpec::parse_stored(&stored.yaml).unwrap().to_yaml();
         assert_eq!(written, stored.yaml);
         assert_eq!(
             spec_requirement(&written).map_or(0, |found| found.level),
-            level
+            level.min(1)
         );
     }
     assert_unseals(&state, &store.sealing_key().await.unwrap());
@@ -226,6 +231,41 @@ async fn a_target_from_a_rotation_restores_each_secret_with_its_key() {
             "{secret}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_without_a_lineage_restores_each_time_across_its_key_changes() {
+    let fixture = unpack(V0_3);
+    let at = |path: &str| fixture.path().join(path);
+    let keys = Keys::parse(&fs::read_to_string(at("backup.key")).unwrap()).unwrap();
+    let target = Directory::new(at("target"));
+    let cluster_id = target.clusters().await.unwrap().remove(0);
+    let mut catalog = Catalog::read(&target, &cluster_id).await.unwrap();
+    let scratch = at("archive");
+    let checked = catalog.check_lineage(&target, &cluster_id, (&keys, &[]), &[], Some(&scratch));
+    assert_eq!(checked.await, Checked::default());
+    let catalog = catalog.history(None).unwrap();
+    assert_eq!((catalog.ranges().len(), catalog.gaps().len()), (1, 0));
+    for line in fs::read_to_string(at("times.txt")).unwrap().lines() {
+        let (secret, at_ms) = line.split_once(' ').unwrap();
+        let mut chain = catalog.choose(Point::Time(at_ms.parse().unwrap())).unwrap();
+        // The first full backup has none of the Secrets, and the former keys.
+        while let Some(earlier) = catalog.fall_back(&chain) {
+            chain = earlier;
+        }
+        let (manifest, ..) = open_archive(&at("target").join(chain.full.path(&cluster_id)), &keys);
+        fold(&target, &chain, &manifest, &keys, &at(secret), &|_, _| ())
+            .await
+            .unwrap();
+        let mut changes = read_changes(&at(secret)).unwrap().map(Result::unwrap);
+        let newest = changes.find(|change| change.key.starts_with(b"/registry/secrets/default/"));
+        assert!(newest.unwrap().key.ends_with(secret.as_bytes()), "{secret}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_at_level_2_replays_to_the_same_state() {
+    assert_replays(V0_3, "log", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -40,7 +40,7 @@ pub struct Description {
     pub host: String,
     /// When the snapshot was taken, in milliseconds since the Unix epoch.
     pub created_at_ms: i64,
-    /// etcd's cluster ID, which changes with each restore.
+    /// See [`crate::timeline`].
     pub timeline: u64,
     /// The snapshot's revision is at least this.
     pub revision_from: i64,
@@ -54,6 +54,9 @@ pub struct Description {
     pub bundle_digest: String,
     /// The khactl version that wrote the archive.
     pub khactl: String,
+    /// [`crate::Lineage::repeated`]; empty before 0.4.0.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub lineage: String,
 }
 
 /// The signed table of contents of an archive.

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Catalog;
 use super::coverage::{Span, time};
-use crate::{Error, FullName, Result, SegmentName};
+use super::series::Series;
+use crate::{Error, FullName, Manifest, Record, Result, SegmentName};
 
 /// The state to restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +43,46 @@ pub struct Chain {
     pub point: Point,
     /// Whether later segments exist that this chain cannot reach.
     pub beyond_gap: bool,
+    /// The newest timeline of the data that it restores.
+    pub timeline: u64,
+    /// The records by which it was chosen.
+    pub records: Vec<Record>,
+}
+
+impl Chain {
+    /// Checks that the verified manifest is that of [`Self::full`].
+    pub fn check_archive(&self, manifest: &Manifest) -> Result<()> {
+        let object = format!("the archive {}", self.full.file_name());
+        let found = FullName::of(&manifest.description);
+        if found != self.full {
+            let cause = format!("its manifest describes {}", found.file_name());
+            return Err(Error::altered(&object, cause));
+        }
+        self.check_record(&object, found.timeline, &manifest.description.lineage)
+    }
+
+    /// Checks that the record which a verified object repeats would have led to the same chain.
+    pub(crate) fn check_record(&self, object: &str, timeline: u64, lineage: &str) -> Result<()> {
+        let branch_in = |records: &[Record]| {
+            let record = records.iter().find(|record| record.timeline == timeline);
+            record.map(|record| record.branch)
+        };
+        let Some(signed) = branch_in(&Record::parse_all(lineage)) else {
+            return Ok(());
+        };
+        let agrees = match branch_in(&self.records) {
+            Some(used) if used.continues().is_some() => used == signed,
+            Some(used) => used.id() == signed.id(),
+            None => self
+                .segments
+                .iter()
+                .all(|s| s.timeline == self.full.timeline),
+        };
+        agrees.then_some(()).ok_or_else(|| Error::WrongRecord {
+            object: object.to_owned(),
+            timeline,
+        })
+    }
 }
 
 impl Catalog {
@@ -66,21 +107,38 @@ impl Catalog {
         };
         for series in self.series().iter().rev() {
             let spans = self.spans(series);
-            for span in spans.iter().rev() {
+            for span in spans.iter().rev().filter(|span| !span.is_inherited) {
                 let r = span.range;
                 if within((r.from_ms, r.to_ms), (r.from_revision, r.to_revision)) {
                     return Ok(self.chain(series, span, point));
                 }
             }
-            for g in spans.iter().filter_map(|span| span.gap) {
+            // The earlier series may have those revisions in a segment that spans the fork.
+            let is_before_fork =
+                |limit: &i64| matches!(point, Point::Revision(revision) if revision <= *limit);
+            let is_own = !series.inherited.values().any(is_before_fork);
+            for g in spans.iter().filter_map(|span| span.gap).filter(|_| is_own) {
                 if within((g.from_ms, g.to_ms), (g.from_revision, g.to_revision)) {
                     let restorable = g.from_revision - 1;
                     return Err(Error::MissingSegment { restorable });
                 }
             }
             // What an older timeline recorded after this one began comes from hosts that were replaced.
-            let began_ms = spans.first().map_or(i64::MAX, |span| span.range.from_ms);
-            if matches!(point, Point::Time(at_ms) if began_ms <= at_ms) {
+            let first = spans.iter().find(|span| !span.is_inherited);
+            let began_ms = first.map_or(i64::MAX, |span| span.range.from_ms);
+            let is_used_again = |revision: i64| {
+                let mut own = self
+                    .segments
+                    .iter()
+                    .filter(|name| series.owns(name.timeline));
+                series
+                    .branch
+                    .is_some_and(|branch| revision > branch.fork_revision)
+                    && own.any(|name| (name.first..=name.last).contains(&revision))
+            };
+            if matches!(point, Point::Time(at_ms) if began_ms <= at_ms)
+                || matches!(point, Point::Revision(revision) if is_used_again(revision))
+            {
                 break;
             }
         }
@@ -92,18 +150,23 @@ impl Catalog {
 
     /// The newest chain, up to its first hole if it has one.
     pub fn choose_restorable(&self) -> Result<Chain> {
-        let mut later = Vec::new();
-        for series in self.series().iter().rev() {
-            later.extend(series.iter().copied());
-            if let Some(span) = self.spans(series).pop() {
-                let beyond = |segment: &SegmentName| {
-                    later.contains(&segment.timeline) && segment.last > span.range.to_revision
-                };
-                return Ok(Chain {
-                    beyond_gap: self.segments.iter().any(beyond),
-                    ..self.chain(series, &span, Point::Latest)
-                });
-            }
+        let all = self.series();
+        for (index, series) in all.iter().enumerate().rev() {
+            let Some(span) = self.spans(series).pop() else {
+                continue;
+            };
+            // A later branch can have lower revisions.
+            let beyond = |segment: &SegmentName| {
+                let later = all[index..].iter().position(|s| s.owns(segment.timeline));
+                later.is_some_and(|offset| {
+                    segment.last > span.range.to_revision
+                        || (offset > 0 && all[index + offset].branch.is_some())
+                })
+            };
+            return Ok(Chain {
+                beyond_gap: self.segments.iter().any(beyond),
+                ..self.chain(series, &span, Point::Latest)
+            });
         }
         Err(Error::NoBackup)
     }
@@ -111,7 +174,7 @@ impl Catalog {
     /// The chain that restores the same point from the previous full backup of the same range.
     pub fn fall_back(&self, chain: &Chain) -> Option<Chain> {
         let mut all = self.series().into_iter();
-        let series = all.find(|series| series.contains(&chain.full.timeline))?;
+        let series = all.find(|series| series.owns(chain.timeline))?;
         self.spans(&series).into_iter().find_map(|mut span| {
             let index = span.fulls.iter().position(|(f, _)| *f == chain.full)?;
             span.fulls.truncate(index);
@@ -120,7 +183,7 @@ impl Catalog {
     }
 
     /// `span` must contain `point`.
-    fn chain(&self, series: &[u64], span: &Span, point: Point) -> Chain {
+    fn chain(&self, series: &Series, span: &Span, point: Point) -> Chain {
         let not_after = |(full, _): &&(FullName, u64)| match point {
             Point::Latest => true,
             Point::Time(at_ms) => full.created_at_ms <= at_ms,
@@ -130,7 +193,7 @@ impl Catalog {
         let mut segments = Vec::new();
         if let Some(run) = span.run {
             let in_run = self.segments.iter().filter(|segment| {
-                series.contains(&segment.timeline)
+                series.holds(segment.timeline, segment.last)
                     && (full.revision_from..=run.last).contains(&segment.last)
             });
             let (until, until_ms) = match point {
@@ -154,6 +217,11 @@ impl Catalog {
             segments,
             point,
             beyond_gap: false,
+            timeline: series.timelines.last().copied().unwrap_or_default(),
+            records: self
+                .records()
+                .filter(|r| series.holds(r.timeline, 0))
+                .collect(),
         }
     }
 }

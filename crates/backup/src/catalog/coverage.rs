@@ -6,6 +6,7 @@ use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Serialize};
 
 use super::Catalog;
+use super::series::Series;
 use crate::FullName;
 
 /// An interval in which every revision can be restored. All bounds are inclusive.
@@ -72,12 +73,15 @@ pub(super) struct Span {
     pub(super) fulls: Vec<(FullName, u64)>,
     pub(super) run: Option<Run>,
     pub(super) gap: Option<Gap>,
+    /// Whether it ends before a recovery in place, so that an earlier series has the same range.
+    pub(super) is_inherited: bool,
 }
 
 impl Catalog {
     /// What can be restored, oldest first. A full backup without segments is a range of one point.
     pub fn ranges(&self) -> Vec<Range> {
-        self.all_spans().map(|span| span.range).collect()
+        let own = self.all_spans().filter(|span| !span.is_inherited);
+        own.map(|span| span.range).collect()
     }
 
     /// The holes in continuous backup, oldest first. The time between full backups without segments is not a gap.
@@ -90,10 +94,10 @@ impl Catalog {
         series.flat_map(|series| self.spans(&series))
     }
 
-    pub(super) fn runs(&self, timelines: &[u64]) -> Vec<Run> {
+    pub(super) fn runs(&self, series: &Series) -> Vec<Run> {
         let segments = self.segments.iter();
         let mut segments: Vec<_> = segments
-            .filter(|s| timelines.contains(&s.timeline))
+            .filter(|s| series.holds(s.timeline, s.last))
             .collect();
         segments.sort_unstable_by_key(|segment| segment.first);
         let mut runs: Vec<Run> = Vec::new();
@@ -114,7 +118,7 @@ impl Catalog {
     }
 
     /// The spans of one series, oldest first.
-    pub(super) fn spans(&self, series: &[u64]) -> Vec<Span> {
+    pub(super) fn spans(&self, series: &Series) -> Vec<Span> {
         let runs = self.runs(series);
         let mut spans: Vec<Span> = Vec::new();
         for (full, size) in self.fulls_of(series) {
@@ -139,13 +143,50 @@ impl Catalog {
                     fulls: vec![(full, size)],
                     run,
                     gap: None,
+                    is_inherited: false,
                 }),
             }
         }
         for index in 0..spans.len() {
             spans[index].gap = gap_after(&spans[index], spans.get(index + 1), &runs);
         }
+        if !series.inherited.is_empty() {
+            self.begin_at_fork(series, &mut spans);
+        }
         spans
+    }
+
+    /// Limits the ranges and gaps to the series' own objects. The time before those belongs to the earlier series, even where that
+    /// holds discarded data.
+    fn begin_at_fork(&self, series: &Series, spans: &mut Vec<Span>) {
+        for span in spans.iter_mut() {
+            let range = &mut span.range;
+            let revisions = range.from_revision..=range.to_revision;
+            let own = self.filtered(|id, last| series.owns(id) && revisions.contains(&last));
+            let Some(times) = own.times() else {
+                span.is_inherited = true;
+                continue;
+            };
+            if !series.owns(range.timeline) {
+                let starts = own.segments.iter().map(|s| (s.first - 1, s.timeline));
+                let fulls = own.fulls.iter().map(|(f, _)| (f.revision, f.timeline));
+                let (first, timeline) = starts.chain(fulls).min().unwrap_or_default();
+                (range.from_ms, range.to_ms) = times;
+                (range.from_revision, range.timeline) = (first.max(range.from_revision), timeline);
+            }
+        }
+        let inherited = spans.iter().take_while(|span| span.is_inherited).count();
+        spans.drain(..inherited.saturating_sub(1));
+        let began_ms = self.began_ms(series);
+        if let Some(gap) = spans.first_mut().and_then(|span| span.gap.as_mut()) {
+            (gap.from_ms, gap.to_ms) = (gap.from_ms.max(began_ms), gap.to_ms.max(began_ms));
+        }
+    }
+
+    /// The time of the series' first own object.
+    pub(super) fn began_ms(&self, series: &Series) -> i64 {
+        let own = self.filtered(|timeline, _| series.owns(timeline));
+        own.times().map_or(i64::MAX, |(from_ms, _)| from_ms)
     }
 }
 

@@ -1,18 +1,26 @@
 //! What a target holds for one cluster, from object names alone.
 
-mod branch;
 mod choose;
 mod coverage;
 mod history;
+mod inferred;
 mod retention;
+mod series;
+mod tail;
 
-use crate::names::{FULL_DIRECTORY, SEGMENT_DIRECTORY};
-use crate::{FullName, Result, SegmentName, Target};
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::names::{FULL_DIRECTORY, LINEAGE_DIRECTORY, SEGMENT_DIRECTORY};
+use crate::{Ancestry, Branch, Entry, FullName, Record, Result, SegmentName, Target};
+use series::Series;
 
 pub use choose::{Chain, Point};
 pub use coverage::{Gap, Range};
-pub use history::{Ancestor, History};
+pub use history::History;
+pub use inferred::Ancestor;
 pub use retention::Retention;
+pub use series::Fork;
+pub use tail::{REFILL_REVISIONS_MAX, Tail};
 
 /// The backups of one cluster on one target. The methods do not depend on the order of the fields' elements.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,34 +29,16 @@ pub struct Catalog {
     pub fulls: Vec<(FullName, u64)>,
     /// The segments; in name order when read from a target.
     pub segments: Vec<SegmentName>,
-}
-
-/// Where continuous backup resumes on a target.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Tail {
-    /// The timeline's newest full backup.
-    pub full: FullName,
-    /// The highest revision that segments reach without a hole; `full.revision_from` if there are none.
-    pub revision: i64,
-    /// Whether segments exist beyond a hole.
-    pub gap: bool,
+    /// How the timelines relate to each other. [`Self::check_lineage`] verifies it.
+    pub lineage: BTreeSet<Entry>,
 }
 
 impl Catalog {
     /// Lists a cluster's backups. Other files are ignored.
     pub async fn read(target: &dyn Target, cluster_id: &str) -> Result<Self> {
         let mut catalog = Self::read_fulls(target, cluster_id).await?;
-        catalog.segments = list_segments(target, cluster_id, "", None).await?;
-        Ok(catalog)
-    }
-
-    /// Lists all full backups, but only the segments of `timeline` from its newest full backup on.
-    pub async fn read_tail(target: &dyn Target, cluster_id: &str, timeline: u64) -> Result<Self> {
-        let mut catalog = Self::read_fulls(target, cluster_id).await?;
-        if let Some((full, _)) = catalog.newest_full(timeline) {
-            let after = SegmentName::prefix(timeline, full.revision_from);
-            catalog.segments = list_segments(target, cluster_id, &after, Some(timeline)).await?;
-        }
+        catalog.segments = list_segments(target, cluster_id, "", &|_| true).await?;
+        catalog.read_lineage(target, cluster_id).await?;
         Ok(catalog)
     }
 
@@ -61,40 +51,92 @@ impl Catalog {
         fulls.sort_unstable();
         Ok(Self {
             fulls,
-            segments: Vec::new(),
+            ..Self::default()
         })
     }
 
-    /// The end of the newest chain of `timeline`; `None` if the timeline has no full backup.
-    pub fn tail(&self, timeline: u64) -> Option<Tail> {
-        let (full, _) = self.newest_full(timeline)?;
-        let runs = self.runs(&[timeline]);
-        let run = runs.iter().find(|run| run.continues(&full));
-        let revision = run.map_or(full.revision_from, |run| run.last);
-        Some(Tail {
-            full,
-            revision,
-            gap: runs.iter().any(|run| run.last > revision),
+    /// Adds the lineage. A record is uploaded before its timeline's objects, so it is listed after them.
+    pub async fn read_lineage(&mut self, target: &dyn Target, cluster_id: &str) -> Result<()> {
+        let mut visit = |name: &str, _| self.lineage.extend(Entry::parse(name));
+        let directory = format!("{cluster_id}/{LINEAGE_DIRECTORY}");
+        target.list(&directory, "", &mut visit).await
+    }
+
+    /// Replaces the records of these timelines.
+    pub fn adopt(&mut self, records: &[Record]) {
+        let timelines: BTreeSet<_> = records.iter().map(|record| record.timeline).collect();
+        self.lineage
+            .retain(|entry| !matches!(entry, Entry::Record(r) if timelines.contains(&r.timeline)));
+        self.lineage
+            .extend(records.iter().copied().map(Entry::Record));
+    }
+
+    /// The records in the lineage.
+    pub fn records(&self) -> impl Iterator<Item = Record> {
+        self.lineage.iter().filter_map(|entry| match entry {
+            Entry::Record(record) => Some(*record),
+            Entry::Takeover(_) => None,
         })
+    }
+
+    /// The timelines that have objects.
+    pub fn timelines(&self) -> BTreeSet<u64> {
+        self.ends().map(|(timeline, _)| timeline).collect()
     }
 
     /// The highest revision in any name, restorable or not; 0 if the catalog is empty.
     pub fn highest_revision(&self) -> i64 {
-        let fulls = self.fulls.iter().map(|(full, _)| full.revision);
-        let segments = self.segments.iter().map(|segment| segment.last);
-        fulls.chain(segments).max().unwrap_or(0)
+        self.ends().map(|(_, revision)| revision).max().unwrap_or(0)
     }
 
-    /// The full backups of `timelines`, oldest first. Revisions decide, because hosts' clocks may differ.
-    fn fulls_of(&self, timelines: &[u64]) -> Vec<(FullName, u64)> {
+    /// The objects whose timeline and last revision `keep` accepts.
+    #[must_use]
+    pub fn filtered(&self, keep: impl Fn(u64, i64) -> bool) -> Self {
+        let mut kept = self.clone();
+        kept.fulls
+            .retain(|(full, _)| keep(full.timeline, full.revision));
+        kept.segments.retain(|name| keep(name.timeline, name.last));
+        kept
+    }
+
+    /// A running cluster's own records count for more than the target's.
+    fn known_to(&self, ancestry: &Ancestry) -> Self {
+        let mut all = self.clone();
+        all.adopt(&ancestry.records);
+        all
+    }
+
+    /// The branch of each timeline that has a record.
+    fn branches(&self) -> BTreeMap<u64, Branch> {
+        self.records().map(|r| (r.timeline, r.branch)).collect()
+    }
+
+    /// The timeline and the last revision of each object.
+    fn ends(&self) -> impl Iterator<Item = (u64, i64)> {
+        let fulls = self.fulls.iter().map(|(f, _)| (f.timeline, f.revision));
+        fulls.chain(self.segments.iter().map(|name| (name.timeline, name.last)))
+    }
+
+    /// The earliest and the latest time of any object.
+    fn times(&self) -> Option<(i64, i64)> {
+        let fulls = self
+            .fulls
+            .iter()
+            .map(|(f, _)| (f.created_at_ms, f.created_at_ms));
+        let all = fulls.chain(self.segments.iter().map(|name| (name.from_ms, name.to_ms)));
+        all.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.fulls.is_empty() && self.segments.is_empty()
+    }
+
+    /// The full backups of `series`, oldest first. Revisions decide, because hosts' clocks may differ.
+    fn fulls_of(&self, series: &Series) -> Vec<(FullName, u64)> {
         let mut fulls = self.fulls.clone();
-        fulls.retain(|(full, _)| timelines.contains(&full.timeline));
-        fulls.sort_unstable_by_key(|(full, _)| (full.revision, *full));
+        fulls.retain(|(full, _)| series.holds(full.timeline, full.revision));
+        fulls.sort_unstable_by_key(|(full, _)| (full.revision, series.owns(full.timeline), *full));
         fulls
-    }
-
-    fn newest_full(&self, timeline: u64) -> Option<(FullName, u64)> {
-        self.fulls_of(&[timeline]).pop()
     }
 }
 
@@ -102,10 +144,9 @@ async fn list_segments(
     target: &dyn Target,
     cluster_id: &str,
     after: &str,
-    timeline: Option<u64>,
+    wanted: &(dyn Fn(&SegmentName) -> bool + Sync),
 ) -> Result<Vec<SegmentName>> {
     let mut segments = Vec::new();
-    let wanted = |name: &SegmentName| timeline.is_none_or(|timeline| timeline == name.timeline);
     let mut visit = |name: &str, _| segments.extend(SegmentName::parse(name).filter(wanted));
     let directory = format!("{cluster_id}/{SEGMENT_DIRECTORY}");
     target.list(&directory, after, &mut visit).await?;

@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use chrono::{DateTime, Datelike};
 use serde::{Deserialize, Serialize};
 
-use super::{Ancestor, Catalog};
-use crate::{FullKind, FullName, SegmentName};
+use super::Catalog;
+use super::series::Series;
+use crate::{Ancestry, FullKind, FullName, SegmentName};
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
@@ -38,7 +39,7 @@ pub struct Retention {
 /// A full backup, and its position in a series of timelines that continue one another.
 struct Link<'a> {
     full: FullName,
-    series: &'a [u64],
+    series: &'a Series,
     /// The next full backup of the series.
     next: Option<FullName>,
     /// Whether no segments lead up to it from an earlier full backup.
@@ -50,17 +51,18 @@ impl Catalog {
     /// The paths to delete, in this order: full backups first, then segments from the newest down. An interrupted
     /// prune therefore only shortens ranges. The catalog must come from [`Catalog::read`].
     ///
-    /// Only the history of the cluster with these `ancestors` is pruned. A counted backup keeps everything up to the next
+    /// Only the history of the cluster with this `ancestry` is pruned. A counted backup keeps everything up to the next
     /// counted one restorable.
     pub fn prunable(
         &self,
         retention: &Retention,
         cluster_id: &str,
-        ancestors: &[Ancestor],
+        ancestry: &Ancestry,
     ) -> Vec<String> {
-        let own = self.exclusively_own(ancestors);
+        let own = self.exclusively_own(ancestry);
         let series = own.series();
-        let links = own.links(&series);
+        let (links, bases): (Vec<_>, Vec<_>) =
+            own.links(&series).into_iter().partition(Link::is_own);
         let times = links.iter().map(|link| link.full);
         let (Some(last), Some(newest)) = (links.last(), times.max()) else {
             return Vec::new();
@@ -75,8 +77,17 @@ impl Catalog {
             kept.extend(worth_keeping(group, retention.count as usize));
             chains.extend(group);
         }
+        // After a recovery in place, the first range begins with a full backup of the earlier series.
+        for range in bases.chunk_by(|_, next| !next.begins_range) {
+            let base = &range[range.len() - 1];
+            if base.next.is_none() {
+                kept.insert(base.full);
+            }
+            chains.extend(range.iter().skip_while(|link| !kept.contains(&link.full)));
+        }
 
-        let possible_copy_timelines = own.twins(ancestors);
+        let mut possible_copy_timelines = own.twins(&ancestry.timelines);
+        possible_copy_timelines.retain(|id| own.records().all(|r| r.timeline != *id));
         let highest = links.iter().map(|l| l.full.revision).fold(0, i64::max);
         let needed = |segment: &SegmentName| {
             // The full backup of such a segment may still be uploading.
@@ -96,8 +107,8 @@ impl Catalog {
             .collect()
     }
 
-    /// Every full backup, oldest first.
-    fn links<'a>(&self, all: &'a [Vec<u64>]) -> Vec<Link<'a>> {
+    /// Every full backup, oldest first. One that a later series inherits is repeated there.
+    fn links<'a>(&self, all: &'a [Series]) -> Vec<Link<'a>> {
         let mut links: Vec<Link> = Vec::new();
         for series in all {
             let start = links.len();
@@ -121,11 +132,15 @@ impl Catalog {
 }
 
 impl Link<'_> {
+    fn is_own(&self) -> bool {
+        self.series.owns(self.full.timeline)
+    }
+
     /// Whether `segment` has changes or marks between this full backup and the next.
     fn is_followed_by(&self, segment: &SegmentName) -> bool {
         let end = self.next.map(|next| (next.revision, next.created_at_ms));
         let (until, until_ms) = end.unwrap_or((i64::MAX, i64::MAX));
-        self.series.contains(&segment.timeline)
+        self.series.holds(segment.timeline, segment.last)
             && (segment.has_changes_in(self.full.revision_from, until)
                 || (segment.to_ms >= self.full.created_at_ms && segment.from_ms <= until_ms))
     }

@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 use prost::Message;
 
 use crate::envelope::{self, Encryptor};
-use crate::{Error, Keys, Recipients, Result, SegmentName, Signer, keys};
+use crate::{Error, Keys, Recipients, Record, Result, SegmentName, Signer, keys};
 
 pub use builder::SegmentBuilder;
 pub use context::Context;
@@ -100,13 +100,68 @@ pub struct Segment {
     /// [`Signer::endorse`] of its signer by each former one, so that it can follow a full backup that one of them signed.
     #[prost(bytes = "vec", tag = "10")]
     pub endorsements: Vec<u8>,
+    /// [`crate::Lineage::repeated`].
+    #[prost(string, tag = "11")]
+    pub lineage: String,
 }
 
-/// The only field of a [`Segment`] that is decoded before its signer is trusted.
+/// The only fields of a [`Segment`] that are decoded before its signer is trusted.
 #[derive(Message)]
-struct Endorsed {
+struct Untrusted {
     #[prost(bytes = "vec", tag = "10")]
     endorsements: Vec<u8>,
+    #[prost(string, tag = "11")]
+    lineage: String,
+}
+
+/// A decrypted segment.
+struct Plain {
+    bytes: Vec<u8>,
+    /// Where the signer's public key begins.
+    start: usize,
+}
+
+impl Plain {
+    fn open(object: &str, bytes: &[u8], keys: &Keys) -> Result<Self> {
+        let mut plain = Vec::new();
+        envelope::open(object, bytes, keys, PADDING_BLOCK)?
+            .take(SEGMENT_BYTES_MAX as u64)
+            .read_to_end(&mut plain)
+            .map_err(|error| envelope::classify(object, error))?;
+        let (version, rest) = split_version(&plain).ok_or_else(|| Error::NotAnArchive {
+            object: object.to_owned(),
+            cause: "it has no segment header",
+        })?;
+        if version > VERSION {
+            return Err(Error::Newer {
+                object: object.to_owned(),
+                version: format!("version {version}"),
+            });
+        }
+        if plain.len() == SEGMENT_BYTES_MAX {
+            return Err(Error::altered(object, "it is too large"));
+        }
+        if rest.len() < PUBLIC_KEY_BYTES + SIGNATURE_BYTES {
+            return Err(Error::truncated(object));
+        }
+        Ok(Self {
+            start: plain.len() - rest.len(),
+            bytes: plain,
+        })
+    }
+
+    fn public_key(&self) -> &[u8] {
+        &self.bytes[self.start..self.start + PUBLIC_KEY_BYTES]
+    }
+
+    fn body(&self) -> &[u8] {
+        &self.bytes[self.start + PUBLIC_KEY_BYTES..self.bytes.len() - SIGNATURE_BYTES]
+    }
+
+    fn verify(&self, object: &str, signer: Option<&str>) -> Result<String> {
+        let (message, signature) = self.bytes.split_at(self.bytes.len() - SIGNATURE_BYTES);
+        keys::verify(object, self.public_key(), message, signature, signer)
+    }
 }
 
 impl Segment {
@@ -158,34 +213,13 @@ impl Segment {
 
     /// [`Self::open`], with `object` as the subject of errors.
     pub(crate) fn open_as(object: &str, bytes: &[u8], keys: &Keys, signer: &str) -> Result<Self> {
-        let mut plain = Vec::new();
-        envelope::open(object, bytes, keys, PADDING_BLOCK)?
-            .take(SEGMENT_BYTES_MAX as u64)
-            .read_to_end(&mut plain)
-            .map_err(|error| envelope::classify(object, error))?;
-        let (version, rest) = split_version(&plain).ok_or_else(|| Error::NotAnArchive {
-            object: object.to_owned(),
-            cause: "it has no segment header",
-        })?;
-        if version > VERSION {
-            return Err(Error::Newer {
-                object: object.to_owned(),
-                version: format!("version {version}"),
-            });
-        }
-        if plain.len() == SEGMENT_BYTES_MAX {
-            return Err(Error::altered(object, "it is too large"));
-        }
-        if rest.len() < PUBLIC_KEY_BYTES + SIGNATURE_BYTES {
-            return Err(Error::truncated(object));
-        }
-        let (message, signature) = plain.split_at(plain.len() - SIGNATURE_BYTES);
-        let (public_key, body) = rest[..rest.len() - SIGNATURE_BYTES].split_at(PUBLIC_KEY_BYTES);
+        let plain = Plain::open(object, bytes, keys)?;
+        let body = plain.body();
         // Decoding can allocate many times the input's size, so only signed input is decoded.
-        match keys::verify(object, public_key, message, signature, Some(signer)) {
+        match plain.verify(object, Some(signer)) {
             Err(Error::WrongSigner { expected, .. })
-                if Endorsed::decode(body).is_ok_and(|found| {
-                    keys::is_endorsed(public_key, &found.endorsements, &expected)
+                if Untrusted::decode(body).is_ok_and(|found| {
+                    keys::is_endorsed(plain.public_key(), &found.endorsements, &expected)
                 }) => {}
             verified => drop(verified?),
         }
@@ -194,6 +228,16 @@ impl Segment {
             .validate()
             .map_err(|cause| Error::altered(object, cause))?;
         Ok(segment)
+    }
+
+    /// The records that a segment repeats, whoever signed it. A restore compares them again once it knows the signer.
+    pub fn lineage(bytes: &[u8], keys: &Keys) -> Result<Vec<Record>> {
+        let object = "the segment";
+        let plain = Plain::open(object, bytes, keys)?;
+        plain.verify(object, None)?;
+        let found =
+            Untrusted::decode(plain.body()).map_err(|cause| Error::altered(object, cause))?;
+        Ok(Record::parse_all(&found.lineage))
     }
 
     fn validate(&self) -> Result<(), &'static str> {

@@ -372,9 +372,7 @@ impl Temporary {
     fn beside(directory: &Path) -> io::Result<Self> {
         let temporaries = directory.with_file_name(TEMPORARY_DIRECTORY);
         create_directory(&temporaries)?;
-        let mut random = [0; 8];
-        aws_lc_rs::rand::fill(&mut random).map_err(|_| io::Error::other("no random numbers"))?;
-        let path = temporaries.join(hex::encode(random) + TEMPORARY_SUFFIX);
+        let path = temporaries.join(files::random_name()? + TEMPORARY_SUFFIX);
         let file = files::create_private(&path)?;
         let this = Self { path, file };
         // Where locks are unsupported, `is_stale` falls back to the file's age.

@@ -19,7 +19,7 @@ pub use supervised::Supervised;
 /// A store of immutable objects. Every `path` must satisfy [`is_object_path`].
 #[async_trait]
 pub trait Target: Debug + Send + Sync {
-    /// Visits the name and size of each file in `directory` (`CLUSTER_ID/full` or `CLUSTER_ID/segments`) whose name
+    /// Visits the name and size of each file in `directory` (such as `CLUSTER_ID/full`) whose name
     /// is greater than `after`, in any order. A missing directory is empty.
     async fn list(
         &self,

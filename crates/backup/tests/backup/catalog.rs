@@ -2,23 +2,37 @@
 
 use std::collections::BTreeSet;
 
-use khactl_backup::{Ancestor, Catalog, FullName, Point, Retention, SegmentName, is_object_path};
+use khactl_backup::{
+    Ancestor, Ancestry, Catalog, FullName, Point, Retention, SegmentName, is_object_path,
+};
 use proptest::prelude::*;
 
 use crate::support::{CLUSTER, code, full, message, name, seeded};
 
 const HOUR: i64 = 3_600_000;
-/// The ancestors of a cluster that has only had the timeline of [`full`].
-pub(crate) const OWN: [Ancestor; 1] = [Ancestor {
-    timeline: 1,
-    revision: 0,
-    from_ms: 0,
-}];
+
+/// The past of a cluster that has only had the timeline of [`full`], without a record.
+pub(crate) fn own() -> Ancestry {
+    unrecorded(&[Ancestor {
+        timeline: 1,
+        revision: 0,
+        from_ms: 0,
+    }])
+}
+
+/// The past of a cluster as 0.3.0 knows it.
+pub(crate) fn unrecorded(timelines: &[Ancestor]) -> Ancestry {
+    Ancestry {
+        records: Vec::new(),
+        timelines: timelines.to_vec(),
+    }
+}
 
 pub(crate) fn catalog(fulls: &[FullName], segments: &[SegmentName]) -> Catalog {
     Catalog {
         fulls: fulls.iter().map(|&full| (full, 1)).collect(),
         segments: segments.to_vec(),
+        ..Catalog::default()
     }
 }
 
@@ -77,9 +91,9 @@ fn overlapping_chains_merge_into_one_range() {
         assert_eq!(code(catalog.choose(point)), "KHA2508");
         assert!(message(catalog.choose(point)).contains(expected));
     }
-    let tail = catalog.tail(1).unwrap();
+    let tail = catalog.tail(&own()).unwrap();
     assert_eq!((tail.full, tail.revision, tail.gap), (fulls[1], 30, false));
-    assert_eq!(catalog.tail(2), None);
+    assert_eq!(catalog.tail(&Ancestry::default()), None);
     assert_eq!(code(Catalog::default().choose(Point::Latest)), "KHA2509");
 }
 
@@ -92,7 +106,7 @@ fn a_hole_is_named_and_a_later_full_backup_closes_it() {
     }
     let chain = catalog.choose_restorable().unwrap();
     assert!(chain.beyond_gap && chain.segments == segments[..1]);
-    assert!(catalog.tail(1).unwrap().gap);
+    assert!(catalog.tail(&own()).unwrap().gap);
 
     catalog.fulls.push((full(350, 27, 28), 1));
     let gaps = catalog.gaps();
@@ -109,7 +123,7 @@ fn a_hole_is_named_and_a_later_full_backup_closes_it() {
 fn segments_that_stop_inside_the_snapshot_are_not_replayed() {
     let catalog = catalog(&[full(100, 10, 15)], &[name(11, 12, 90, 95)]);
     assert_eq!(catalog.choose(Point::Latest).unwrap().segments, []);
-    assert_eq!(catalog.tail(1).unwrap().revision, 12);
+    assert_eq!(catalog.tail(&own()).unwrap().revision, 12);
 }
 
 #[test]
@@ -126,7 +140,10 @@ fn the_highest_revision_decides_between_timelines() {
     );
     assert_eq!(code(catalog.choose(Point::Time(5 * HOUR + 1))), "KHA2508");
     assert_eq!(catalog.choose(Point::Revision(35)).unwrap().full, returned);
-    let ancestors = [0, 2].map(|timeline| Ancestor { timeline, ..OWN[0] });
+    let ancestors = unrecorded(&[0, 2].map(|timeline| Ancestor {
+        timeline,
+        ..own().timelines[0]
+    }));
     let pruned = |catalog: &Catalog| catalog.prunable(&Retention::default(), CLUSTER, &ancestors);
     assert_eq!(pruned(&catalog), [""; 0]);
 
@@ -152,7 +169,7 @@ fn buckets_keep_the_newest_backup_of_each_period() {
         weekly: 3,
         monthly: 9,
     };
-    let rest = without(&catalog, &catalog.prunable(&retention, CLUSTER, &OWN));
+    let rest = without(&catalog, &catalog.prunable(&retention, CLUSTER, &own()));
     let times = rest.fulls.iter().map(|f| f.0.file_name()[4..13].to_owned());
     let expected = "0131T2330 0201T2330 0207T2330 0208T2330 0209T0030 0209T0100 0209T0130";
     assert_eq!(times.collect::<Vec<_>>().join(" "), expected);
@@ -177,10 +194,10 @@ proptest! {
             }
         }
         let retention = Retention { count, hourly, daily, ..Retention::default() };
-        let paths = all.prunable(&retention, CLUSTER, &OWN);
+        let paths = all.prunable(&retention, CLUSTER, &own());
         let rest = without(&all, &paths);
         prop_assert!(rest.fulls.len() >= all.fulls.len().min(count.max(1) as usize));
-        prop_assert_eq!(rest.prunable(&retention, CLUSTER, &OWN), [""; 0]);
+        prop_assert_eq!(rest.prunable(&retention, CLUSTER, &own()), [""; 0]);
         prop_assert_eq!(rest.choose(Point::Latest).unwrap(), all.choose(Point::Latest).unwrap());
 
         let partial = without(&all, &paths[..interrupted.index(paths.len() + 1)]);

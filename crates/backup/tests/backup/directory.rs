@@ -46,12 +46,21 @@ pub(crate) async fn check_contract(target: &dyn Target, own: &dyn Target) {
     let catalog = read(CLUSTER).await;
     assert_eq!(catalog.fulls, [(old, 7), (new, 7)]);
     assert_eq!(catalog.segments, segments);
-    let tail = Catalog::read_tail(target, CLUSTER, 1).await.unwrap();
-    assert_eq!((tail.segments.len(), tail.tail(1)), (11, catalog.tail(1)));
+    let past = crate::catalog::own();
+    let tail = Catalog::read_tail_of(target, CLUSTER, Some(1))
+        .await
+        .unwrap();
+    assert_eq!(
+        (tail.segments.len(), tail.tail(&past)),
+        (11, catalog.tail(&past))
+    );
+    let recent = Catalog::read_recent(target, CLUSTER, &past).await.unwrap();
+    assert_eq!(recent.tail(&past), catalog.tail(&past));
+    crate::lineage::round_trip(target).await;
     assert_eq!(get(target, &old.path(CLUSTER)).await.unwrap(), b"archive");
     assert_eq!(target.read(&segments[0].path(CLUSTER)).await.unwrap(), b"");
 
-    let paths = catalog.prunable(&Retention::default(), CLUSTER, &crate::catalog::OWN);
+    let paths = catalog.prunable(&Retention::default(), CLUSTER, &past);
     target.delete(&paths).await.unwrap();
     target.delete(&paths[..1]).await.unwrap();
     let rest = read(CLUSTER).await;

@@ -1,10 +1,10 @@
-//! Clusters that share a target through restores, rehearsals, rotations and routine changes.
+//! Clusters that share a target through restores, rehearsals, rotations and routine changes, without lineage records.
 
 use khactl_backup::FullKind::{Counted, Milestone, Tokens, Triggered};
 use khactl_backup::{Ancestor, Catalog, FullKind, FullName, Point, Retention, SegmentName};
 use proptest::prelude::*;
 
-use crate::catalog::without;
+use crate::catalog::{unrecorded, without};
 use crate::support::{CLUSTER, code, message, seeded};
 
 const MINUTE: i64 = 60_000;
@@ -89,12 +89,14 @@ impl Site {
         };
         self.target = without(
             &self.target,
-            &self.target.prunable(&retention, CLUSTER, cluster),
+            &self
+                .target
+                .prunable(&retention, CLUSTER, &unrecorded(cluster)),
         );
     }
 
     fn foreign(&self, cluster: &Cluster) -> Vec<String> {
-        let foreign = self.target.foreign(cluster).into_iter();
+        let foreign = self.target.foreign(&unrecorded(cluster)).into_iter();
         foreign.map(|(history, _)| history.id).collect()
     }
 }
@@ -121,12 +123,18 @@ fn site_with_rehearsal() -> (Site, Cluster, Cluster) {
 #[test]
 fn a_cluster_restores_and_prunes_only_its_own_history() {
     let (mut site, mut production, rehearsal) = site_with_rehearsal();
-    let (theirs, during) = (site.target.foreign(&production), site.now_ms - 90_000);
+    let (theirs, during) = (
+        site.target.foreign(&unrecorded(&production)),
+        site.now_ms - 90_000,
+    );
     for _ in 0..3 {
-        let own = site.target.own(&production);
+        let own = site.target.own(&unrecorded(&production));
         assert_eq!(base(&own, Point::Latest), id(&production));
         assert_eq!(base(&own, Point::Time(site.now_ms)), id(&production));
-        assert_eq!(site.target.foreign(&production)[0].1, theirs[0].1);
+        assert_eq!(
+            site.target.foreign(&unrecorded(&production))[0].1,
+            theirs[0].1
+        );
         assert_eq!(site.foreign(&production), [id(&rehearsal)]);
         // The rehearsal stays foreign after everything that overlapped it has expired.
         production = site.restore(&production);
@@ -134,7 +142,7 @@ fn a_cluster_restores_and_prunes_only_its_own_history() {
         site.full(&production, Counted);
         site.prune(&production, 1);
     }
-    let own = site.target.own(&production);
+    let own = site.target.own(&unrecorded(&production));
     assert_eq!(own.fulls.len(), 1);
     assert_eq!(code(own.choose(Point::Time(during))), "KHA2508");
 }
@@ -142,12 +150,12 @@ fn a_cluster_restores_and_prunes_only_its_own_history() {
 #[test]
 fn a_copy_keeps_its_ancestor_up_to_the_fork_and_never_prunes_one_that_continued() {
     let (mut site, production, mut copy) = site_with_rehearsal();
-    let before = site.target.own(&production);
+    let before = site.target.own(&unrecorded(&production));
     site.run(&mut [&mut copy]);
     site.full(&copy, Counted);
     site.prune(&copy, 1);
-    assert_eq!(site.target.own(&production), before);
-    let own = site.target.own(&copy);
+    assert_eq!(site.target.own(&unrecorded(&production)), before);
+    let own = site.target.own(&unrecorded(&copy));
     let early = Point::Time(production[0].from_ms + MINUTE);
     assert_eq!(base(&own, early), id(&production));
     assert!(!own.fulls.contains(before.fulls.last().unwrap()));
@@ -175,8 +183,8 @@ fn a_copy_prunes_what_it_inherited_only_once_no_other_cluster_can_need_it() {
         site.full(&copy, Counted);
         let catalog = site
             .target
-            .without_shared(&copy, copy[1].from_ms, is_recent);
-        let paths = catalog.prunable(&Retention::default(), CLUSTER, &copy);
+            .without_shared(&unrecorded(&copy), copy[1].from_ms, is_recent);
+        let paths = catalog.prunable(&Retention::default(), CLUSTER, &unrecorded(&copy));
         assert_eq!(
             (paths.contains(&inherited), paths.contains(&superseded)),
             (prunes, true),
@@ -204,8 +212,8 @@ fn a_clean_host_must_choose_between_histories_that_overlap() {
     let restored = site.restore(&production);
     assert_eq!(site.foreign(&restored), [id(&rehearsal)]);
     // Without the record, as after a restore by 0.2.0, neither is taken for its parent.
-    let unrecorded = restored[restored.len() - 1..].to_vec();
-    assert_eq!(site.foreign(&unrecorded), [id(&production), id(&rehearsal)]);
+    let only_last = restored[restored.len() - 1..].to_vec();
+    assert_eq!(site.foreign(&only_last), [id(&production), id(&rehearsal)]);
     assert_eq!(site.target.histories().len(), 3);
 }
 
@@ -225,7 +233,7 @@ fn a_copy_that_was_restored_to_the_same_revision_is_foreign() {
     for _ in 0..3 {
         assert_eq!(site.foreign(&production), [id(&copy)]);
         assert_ne!(
-            base(&site.target.own(&production), Point::Latest),
+            base(&site.target.own(&unrecorded(&production)), Point::Latest),
             id(&copy)
         );
         site.full(&production, Counted);
@@ -244,7 +252,10 @@ fn a_restore_that_0_2_0_may_have_left_unrecorded_stays_own_and_is_not_pruned() {
         let newest = site.full(&production, Counted);
         site.run(&mut [&mut production]);
         site.prune(&production, 1);
-        assert_eq!(site.target.own(&production).fulls, [released, (newest, 1)]);
+        assert_eq!(
+            site.target.own(&unrecorded(&production)).fulls,
+            [released, (newest, 1)]
+        );
     }
 }
 
@@ -259,7 +270,7 @@ fn an_unrecorded_timeline_between_rotations_is_own_and_expires() {
     cluster.remove(1);
     for count in [2, 1] {
         site.prune(&cluster, count);
-        assert_eq!(site.target.own(&cluster), site.target);
+        assert_eq!(site.target.own(&unrecorded(&cluster)), site.target);
         assert_eq!(site.target.fulls.len(), count as usize);
     }
 }
@@ -272,8 +283,8 @@ fn restores_one_after_another_are_one_history() {
         cluster = site.restore(&cluster);
     }
     assert_eq!(site.target.history(None).unwrap(), site.target);
-    assert_eq!(site.target.own(&cluster), site.target);
-    assert_eq!(site.target.own(&cluster[3..]), site.target);
+    assert_eq!(site.target.own(&unrecorded(&cluster)), site.target);
+    assert_eq!(site.target.own(&unrecorded(&cluster[3..])), site.target);
 }
 
 #[test]
@@ -363,7 +374,7 @@ fn backups_from_before_the_record_stay_own_when_its_first_timeline_has_expired()
     site.target
         .segments
         .retain(|segment| segment.timeline != expired);
-    assert_eq!(site.target.own(&cluster[1..]), site.target);
+    assert_eq!(site.target.own(&unrecorded(&cluster[1..])), site.target);
 }
 
 proptest! {
@@ -422,7 +433,7 @@ fn a_full_backup_between_two_quick_key_changes_leaves_one_history_and_one_range(
 
             let target = &site.target;
             assert_eq!(target.histories().len(), 1, "{target:?}");
-            assert_eq!(&target.own(&cluster), target);
+            assert_eq!(&target.own(&unrecorded(&cluster)), target);
             assert_eq!((target.ranges().len(), target.gaps()), (1, Vec::new()));
             for revision in 10..=cluster[3].revision {
                 target.choose(Point::Revision(revision)).unwrap();

@@ -7,6 +7,7 @@ mod directory;
 mod fold;
 mod history;
 mod keys;
+mod lineage;
 mod minio;
 mod relay;
 mod s3;

@@ -90,8 +90,8 @@ pub struct Watch {
 pub enum Watched {
     /// Whole revisions of the cluster with that ID, in their order.
     Changes(u64, Vec<KeyChange>),
-    /// The next revision has been compacted. The watch has ended.
-    Compacted,
+    /// The history before that revision has been compacted, including the next one. The watch has ended.
+    Compacted(i64),
 }
 
 impl Watch {
@@ -101,7 +101,7 @@ impl Watch {
         let answer = self.stream.message().await.map_err(ended)?;
         let answer = answer.ok_or_else(|| ended(Status::unavailable("the watch has ended")))?;
         if answer.compact_revision != 0 {
-            return Ok(Watched::Compacted);
+            return Ok(Watched::Compacted(answer.compact_revision));
         }
         if answer.canceled {
             return Err(ended(Status::unavailable(answer.cancel_reason)));

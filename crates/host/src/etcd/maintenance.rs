@@ -58,6 +58,16 @@ impl EtcdClient {
         self.range(b"health", Vec::new(), true).await.map(drop)
     }
 
+    /// Appends an entry to etcd's Raft log that changes nothing: a request to list the alarms.
+    pub async fn append_empty_entry(&self) -> Result<(), HostError> {
+        let list = |channel| async move {
+            MaintenanceClient::new(channel)
+                .alarm(pb::AlarmRequest::default())
+                .await
+        };
+        self.call("listing alarms", list).await.map(drop)
+    }
+
     /// Disarms the alarms of that kind, or all of them.
     pub async fn disarm_alarms(&self, kind: Option<&str>) -> Result<(), HostError> {
         let ask = |request: pb::AlarmRequest| {

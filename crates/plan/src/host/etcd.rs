@@ -2,7 +2,7 @@
 //! started on an empty data directory: it would have lost its votes and acknowledged entries, and the first host's member would create
 //! an empty cluster.
 
-mod args;
+pub(crate) mod args;
 pub(crate) mod damage;
 pub(crate) mod data;
 

@@ -13,6 +13,7 @@ use khactl_model::status::{BackupStatus, ClusterStatus, Problem};
 use std::collections::BTreeMap;
 
 use crate::cluster::cx::REPORT_FRESH_MS;
+use crate::version::numbers;
 
 /// How long a full backup may take to reach a target before it is overdue.
 const GRACE_MS: i64 = 15 * 60_000;
@@ -83,6 +84,16 @@ pub fn drill_is_due(spec: &BackupSpec, state: &ClusterState, now_ms: i64) -> boo
 pub fn revision_bump(snapshot_revision: i64, highest: i64, now_ms: i64) -> i64 {
     let floor = highest.max(snapshot_revision).saturating_add(MIN_BUMP);
     floor.max(now_ms.saturating_mul(1000)) - snapshot_revision
+}
+
+/// A warning if etcd `ours` has a lower minor version than `theirs`, which wrote a snapshot.
+pub fn older_etcd(theirs: &str, ours: &str) -> Option<String> {
+    let minor = |version| numbers(version).map(|(major, minor, _)| (major, minor));
+    (minor(ours)? < minor(theirs)?).then(|| {
+        format!(
+            "the snapshot is from etcd {theirs}, and the bundle's {ours} may not read it: use a bundle with the same minor version of etcd"
+        )
+    })
 }
 
 /// When the next full backup is due. The first one is due at once.

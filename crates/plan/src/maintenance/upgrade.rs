@@ -1,5 +1,6 @@
 //! Validates and plans an upgrade before it begins, and describes one for `status`.
 
+pub mod etcd_log;
 pub mod replacement;
 mod status;
 
@@ -153,6 +154,13 @@ fn steps(plan: &UpgradePlan, has_targets: bool, minor: bool, etcd_minor: bool) -
         ("kube-apiserver", kubernetes.clone(), still),
         ("controllers", kubernetes, still),
     ];
+    if etcd_minor {
+        let text = format!(
+            "every member takes a Raft snapshot, and etcd {} is tried on a copy of this host's data",
+            to.etcd
+        );
+        steps.insert(0, (etcd_log::STEP, text, true));
+    }
     if *emulate {
         steps.push((
             "finalize",

@@ -762,6 +762,7 @@ impl FakeCluster {
                 facts.etcd_recovery = Some(RecoveryFact {
                     operation: *operation,
                     not_bumped: self.not_bumped.clone(),
+                    revision: 0,
                 });
                 if self.not_bumped.is_none() {
                     self.etcd = vec![self.member(name, false)];

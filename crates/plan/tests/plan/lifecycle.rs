@@ -4,8 +4,11 @@
 mod actions;
 mod backups;
 mod data;
+mod membership;
+mod restores;
 mod world;
 
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use actions::{Action, Fault, Request};
@@ -14,7 +17,7 @@ use world::World;
 /// The violation, if there is one.
 type Checked = Result<(), String>;
 
-/// A fault of khactl 0.2.0, put back by altering what the real code is given or what it returns.
+/// A fault of a released version, put back by altering what the real code is given or what it returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Defect {
     /// A member that fails etcd's startup check counts as the corrupt one, without a comparison of hashes.
@@ -27,6 +30,10 @@ enum Defect {
     SecondKeyReplacesFirst,
     /// A rotation does not notice that a host has missed its turn.
     IgnoresMissedTurn,
+    /// Backups have no lineage, so their history is inferred from names and clocks.
+    InfersLineage,
+    /// Continuous backup resumes from the current timeline's newest full backup.
+    ResumesAtNewestFull,
 }
 
 fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Checked {
@@ -36,9 +43,10 @@ fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Checked {
 fn run(start: &World, actions: &[Action]) -> Checked {
     let mut world = start.clone();
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        actions
-            .iter()
-            .try_for_each(|action| action.apply(&mut world))?;
+        actions.iter().try_for_each(|action| {
+            action.apply(&mut world)?;
+            world.target.check_restores()
+        })?;
         world.finish()
     }));
     outcome.unwrap_or_else(|_| Err("panic: see above".to_owned()))
@@ -81,6 +89,11 @@ fn no_sequence_with_reboots_and_nodes_violates_the_rules_for_data() {
     simulate(&start, actions::sequence_with_nodes);
 }
 
+#[test]
+fn no_sequence_with_recoveries_joins_and_removals_violates_the_rules_for_data() {
+    simulate(&World::new(None), actions::sequence_with_recoveries);
+}
+
 fn simulate(start: &World, sequence: fn(u64) -> Vec<Action>) {
     let (first, count) = (
         setting("KHACTL_SIM_FIRST", 0),
@@ -116,26 +129,47 @@ fn the_simulation_finds_each_defect_that_is_put_back() {
         (Defect::SecondKeyReplacesFirst, "restorable keys"),
         (Defect::IgnoresMissedTurn, "readable Secrets"),
     ] {
-        let start = World::new(Some(defect));
-        let violates = |seed: &u64| {
-            run(&start, &actions::sequence(*seed)).is_err_and(|found| found.starts_with(rule))
-        };
         // A missed turn does harm in about one seed of 400, so the search starts near one.
-        let seed = (411..4_000).find(violates);
-        let seed = seed.unwrap_or_else(|| panic!("{defect:?} goes unnoticed"));
-        assert_eq!(
-            run(&World::new(None), &actions::sequence(seed)),
-            Ok(()),
-            "seed {seed} without {defect:?}"
-        );
+        assert_found(defect, rule, actions::sequence, 411..4_000);
     }
+}
+
+#[test]
+fn the_simulation_finds_each_defect_of_the_lineage_that_is_put_back() {
+    for (defect, rule) in [
+        (Defect::InfersLineage, "mixed restore"),
+        (Defect::ResumesAtNewestFull, "whole range"),
+    ] {
+        // Inference mixes a restore in about one seed of 200, so the search starts near one.
+        assert_found(defect, rule, actions::sequence_with_recoveries, 166..1_000);
+    }
+}
+
+fn assert_found(
+    defect: Defect,
+    rule: &str,
+    sequence: fn(u64) -> Vec<Action>,
+    mut seeds: Range<u64>,
+) {
+    let start = World::new(Some(defect));
+    let violates =
+        |seed: &u64| run(&start, &sequence(*seed)).is_err_and(|found| found.starts_with(rule));
+    let seed = seeds
+        .find(violates)
+        .unwrap_or_else(|| panic!("{defect:?} goes unnoticed"));
+    println!("{defect:?}: seed {seed}");
+    assert_eq!(
+        run(&World::new(None), &sequence(seed)),
+        Ok(()),
+        "seed {seed} without {defect:?}"
+    );
 }
 
 #[test]
 fn a_copy_restored_during_a_second_quick_restore_is_foreign() {
     use Action::{ForeignBackup, MissTurn, Operator, Rounds};
     let start = World::new(None);
-    for host in data::HOSTS {
+    for host in 1..=3 {
         let restore = Operator(Request::Restore(host, true));
         let actions = [restore, Rounds(15), MissTurn, restore, ForeignBackup];
         assert_eq!(run(&start, &actions), Ok(()), "on cp{host}");

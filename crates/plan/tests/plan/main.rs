@@ -16,6 +16,7 @@ mod fake_nodes;
 mod joining;
 mod keys;
 mod lifecycle;
+mod lineage;
 mod maintenance;
 mod membership;
 mod needs;

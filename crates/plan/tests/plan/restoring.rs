@@ -8,8 +8,8 @@ use khactl_model::state::{EtcdStage, GENERATION, Operation, OperationState};
 use khactl_model::status::{ClusterStatus, ComponentStatus, EtcdStatus, HostStatus};
 use khactl_plan::maintenance::backup::host_advisories;
 use khactl_plan::maintenance::backup::restore::{
-    ARCHIVE, Admission, BYTES, POINT, REPLACED, RESTORED, SOURCE, admit, check_disks,
-    is_unserved_copy, remaining, summary,
+    ARCHIVE, Admission, BYTES, ENDPOINT, POINT, REPLACED, RESTORED, SIGNER, SOURCE, admit,
+    check_disks, is_unserved_copy, remaining, summary,
 };
 use khactl_plan::operation::{RestartVerdict, abort, check_defrag};
 use khactl_plan::{ClusterCx, plan_cluster};
@@ -239,10 +239,20 @@ fn only_the_same_command_continues_an_unfinished_restore() {
         admit(&cluster.state, &params(pairs), now_ms)
     };
     let same = [(SOURCE, "/backups/"), (POINT, "latest")];
-    let others: [&[_]; 3] = [
+    let (_, running) = cluster.state.operations.iter_mut().next_back().unwrap();
+    running
+        .params
+        .extend(params(&[(ENDPOINT, ""), (SIGNER, "a1")]));
+    let others: [&[_]; 5] = [
         &[(SOURCE, "/other"), (POINT, "latest")],
         &[(SOURCE, "/backups"), (POINT, "revision 5")],
         &[(SOURCE, "/backups"), (POINT, "latest"), (ARCHIVE, "b2")],
+        &[
+            (SOURCE, "/backups"),
+            (POINT, "latest"),
+            (ENDPOINT, "https://other"),
+        ],
+        &[(SOURCE, "/backups"), (POINT, "latest"), (SIGNER, "b2")],
     ];
     for committed in [false, true] {
         while committed && !restore(&cluster).1.finished("commit") {

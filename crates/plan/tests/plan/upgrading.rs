@@ -5,6 +5,8 @@ use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver, KubeCont
 use khactl_model::state::{Release, Stage};
 use khactl_model::status::ClusterStatus;
 use khactl_model::upgrade_plan::UpgradePlan;
+use khactl_plan::maintenance::backup::older_etcd;
+use khactl_plan::maintenance::upgrade::etcd_log::{self, MemberLog};
 use khactl_plan::maintenance::upgrade::{Evidence, check_finalize, plan, replacement};
 use khactl_plan::{ClusterCx, plan_cluster};
 
@@ -28,6 +30,69 @@ fn planned(from: [&str; 2], to: [&str; 2], kubelet: &str, metrics: &str) -> Upgr
         allow_removed_apis: false,
     };
     plan(release(from[0], from[1]), release(to[0], to[1]), &evidence)
+}
+
+#[test]
+fn every_member_must_be_a_snapshot_past_the_newest_entry_before_a_minor_upgrade() {
+    let members = |version: &str, applied: [u64; 2]| {
+        [("cp1", "3.6.14", applied[0]), ("cp2", version, applied[1])].map(
+            |(host, version, applied)| MemberLog {
+                host: host.to_owned(),
+                version: version.to_owned(),
+                index: applied + 2,
+                applied,
+            },
+        )
+    };
+    let goal = |count: Option<&str>, version| {
+        let mut state = FakeCluster::of(1).state;
+        let mut tree = serde_json::to_value(spec("v1.34.3")).unwrap();
+        if let Some(count) = count {
+            tree["spec"]["controlPlane"]["etcd"]["extraArgs"] =
+                serde_json::json!({"snapshot-count": count});
+        }
+        state.specs[0].yaml = tree.to_string();
+        etcd_log::goal(&state, "3.6.14", &members(version, [40, 98]))
+    };
+    assert_eq!(goal(None, "3.6.11"), Ok(10_101));
+    assert_eq!(goal(Some("50000"), "3.6.14"), Ok(50_101));
+    assert!(
+        goal(Some("5000000"), "3.6.14")
+            .unwrap_err()
+            .contains("lower it")
+    );
+    assert!(
+        goal(None, "3.5.33")
+            .unwrap_err()
+            .contains("cp2 runs 3.5.33")
+    );
+    assert_eq!(
+        etcd_log::behind(100, &members("", [100, 99])),
+        Some(("cp2", 1))
+    );
+    assert_eq!(etcd_log::behind(100, &members("", [100, 101])), None);
+
+    let first_step = |to| {
+        planned(["v1.34.3", "3.6.14"], ["v1.34.3", to], "v1.34.3", "").steps[0]
+            .name
+            .clone()
+    };
+    assert_eq!(
+        ["3.7.1", "3.6.15"].map(first_step),
+        [etcd_log::STEP, "backup"]
+    );
+}
+
+#[test]
+fn a_snapshot_of_a_newer_etcd_minor_version_gets_a_warning() {
+    for (theirs, ours, warns) in [
+        ("3.6.14", "3.5.33", true),
+        ("v3.5.33", "3.5.16", false),
+        ("3.5.33", "3.6.0", false),
+        ("", "3.5.30", false),
+    ] {
+        assert_eq!(older_etcd(theirs, ours).is_some(), warns, "{theirs} {ours}");
+    }
 }
 
 #[test]

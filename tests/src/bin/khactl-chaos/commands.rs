@@ -84,10 +84,11 @@ impl<'a> Operator<'a> {
             || {
                 let listed = self.cluster.khactl(host, &["backup", "list"]).stdout;
                 let listings: serde_json::Value = serde_json::from_str(&listed).ok()?;
+                // After a recovery in place, an earlier range can have the same revisions.
                 let range = listings[0]["ranges"]
                     .as_array()?
-                    .iter()
-                    .find(|range| covers(range))?;
+                    .last()
+                    .filter(|range| covers(range))?;
                 Some(range["from_revision"].as_i64()?.max(revision))
             },
         )

@@ -47,6 +47,13 @@ impl Disk<'_> {
         ))
     }
 
+    /// Leaves room for segments, but not for a copy of etcd's data.
+    pub(crate) fn fill_nearly(&self) -> Result<()> {
+        self.shell(&format!(
+            "fallocate -l $(($(df -m --output=avail {DATA} | tail -n 1) - 300))M {DATA}/filler"
+        ))
+    }
+
     pub(crate) fn empty(&self) -> Result<()> {
         self.shell(&format!("rm {DATA}/filler"))
     }
@@ -55,9 +62,13 @@ impl Disk<'_> {
         self.copy().exists()
     }
 
+    pub(crate) fn drop_copy(&self) -> Result<()> {
+        Ok(remove(&self.copy())?)
+    }
+
     /// Copies the data while the host is paused, like a snapshot of a virtual machine.
     pub(crate) fn save_copy(&self) -> Result<()> {
-        remove(&self.copy())?;
+        self.drop_copy()?;
         self.0.pause()?;
         let copied = copy_tree(&self.data()?, &self.copy());
         self.0.resume()?;

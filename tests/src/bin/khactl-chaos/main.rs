@@ -5,6 +5,7 @@ mod disk;
 mod faults;
 mod health;
 mod reads;
+mod recovery;
 mod report;
 mod run;
 mod schedule;

@@ -17,7 +17,7 @@ use crate::reads::Reads;
 use crate::report::Report;
 use crate::schedule::{Fault, Round};
 use crate::secrets::{RESTORE_GAP, Secrets};
-use crate::{faults, health};
+use crate::{faults, health, recovery};
 
 /// Also systemd's `RestartSec` for khad.
 const POLL: Duration = Duration::from_secs(1);
@@ -60,6 +60,21 @@ impl<'a> Run<'a> {
     /// Fails if the next round could not start on a healthy cluster.
     pub(crate) fn play(&mut self, round: &Round) -> Result<()> {
         let (cluster, names) = (self.cluster, self.cluster.names());
+        if let Some(planned) = round.recovery {
+            let kind = if planned.in_place {
+                "in place"
+            } else {
+                "with a bump"
+            };
+            self.report.add(&format!("recoveries {kind}"), 1);
+            let revision = recovery::lose_majority(cluster, planned)?;
+            self.report.add(
+                "writes discarded by a recovery",
+                self.secrets.restored_to(revision),
+            );
+            recovery::recover(cluster, planned)?;
+            self.reads.take_stale();
+        }
         let command = round
             .command
             .map(|(host, command)| self.operator.start(&names[host], command));

@@ -50,6 +50,8 @@ pub(crate) enum Kind {
     Restore,
     /// `khactl reboot` and `khactl maintenance`
     Reboot,
+    /// All hosts but a lagging one are lost; it recovers the cluster, and new hosts join
+    Recovery,
 }
 
 /// What a host stores.
@@ -131,6 +133,16 @@ pub(crate) enum Command {
     BeginNodeMaintenance,
 }
 
+/// A host is cut off, the others continue and are then lost, and it recovers the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Recovery {
+    pub(crate) survivor: usize,
+    /// For how long the others continue.
+    pub(crate) lag: Duration,
+    /// The survivor's disk has no room for a copy of etcd's data.
+    pub(crate) in_place: bool,
+}
+
 /// Faults that begin and end together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wave {
@@ -142,13 +154,15 @@ pub(crate) struct Wave {
 }
 
 /// It starts on a healthy cluster, and ends when the cluster has converged.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Round {
     /// The only hosts that its faults strike: a minority.
     pub(crate) victims: Vec<usize>,
     pub(crate) waves: Vec<Wave>,
     /// The host that runs it while the first wave lasts, and the command.
     pub(crate) command: Option<(usize, Command)>,
+    /// A round with a recovery has nothing else.
+    pub(crate) recovery: Option<Recovery>,
 }
 
 /// The source of rounds. `dice(n)` returns a number below `n`.
@@ -160,6 +174,17 @@ pub(crate) struct Schedule<D> {
 
 impl<D: FnMut(usize) -> usize> Schedule<D> {
     pub(crate) fn next_round(&mut self) -> Round {
+        if self.kinds.contains(&Kind::Recovery) && (self.dice)(self.kinds.len()) == 0 {
+            let recovery = Recovery {
+                survivor: (self.dice)(self.hosts),
+                lag: self.seconds(HOLD_SECONDS_MAX),
+                in_place: (self.dice)(3) > 0,
+            };
+            return Round {
+                recovery: Some(recovery),
+                ..Round::default()
+            };
+        }
         let mut spared: Vec<usize> = (0..self.hosts).collect();
         let count = 1 + (self.dice)((self.hosts - 1) / 2);
         let mut victims: Vec<usize> = (0..count)
@@ -221,6 +246,7 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             victims,
             waves,
             command,
+            recovery: None,
         }
     }
 
@@ -258,7 +284,8 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             | Kind::Upgrade
             | Kind::Rotation
             | Kind::Restore
-            | Kind::Reboot => {
+            | Kind::Reboot
+            | Kind::Recovery => {
                 return None;
             }
         })
@@ -390,5 +417,10 @@ mod tests {
         for round in rounds(5, 3, &[Kind::Command]) {
             assert!(round.command.is_some() && round.waves.is_empty());
         }
+        assert!(
+            rounds(5, 3, &[Kind::Recovery])
+                .iter()
+                .all(|round| round.recovery.is_some())
+        );
     }
 }

@@ -87,7 +87,7 @@ impl Secrets {
         gaps.max().unwrap_or_default()
     }
 
-    /// Records a restore to `revision`, and returns the number of writes that it has undone.
+    /// Records a restore or a recovery to `revision`, and returns the number of writes that it has undone.
     pub(crate) fn restored_to(&self, revision: i64) -> u64 {
         undo(&mut self.shared.writes(), revision)
     }
@@ -139,7 +139,7 @@ fn undo(writes: &mut [Write], revision: i64) -> u64 {
     let mut count = 0;
     for write in writes
         .iter_mut()
-        .filter(|write| (1..RESTORE_GAP).contains(&(write.revision - revision)))
+        .filter(|write| !write.undone && (1..RESTORE_GAP).contains(&(write.revision - revision)))
     {
         write.undone = true;
         count += 1;

@@ -1,6 +1,7 @@
 //! Upgrades of Kubernetes, rotations of keys and the secure settings. Durations and gaps are printed and not asserted, because they
 //! depend on the machine.
 
+mod etcd_minor;
 mod interrupted;
 mod one_host;
 mod phases;

@@ -3,10 +3,9 @@
 //! cp1 is paused in each phase, gets another Secret, and is backed up. Then it loses power, and cp2 restores each backup.
 
 use std::collections::BTreeMap;
-use std::time::UNIX_EPOCH;
 
 use khactl_model::status::{ClusterStatus, KeyStatus, OperationStatus};
-use khactl_tests::{BundleCopy, Cluster, LONG, SOON, bundle_of, bundle_versions, until};
+use khactl_tests::{BundleCopy, Cluster, LONG, SOON, bundle_of, bundle_versions, now_ms, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -312,11 +311,4 @@ fn secrets(cluster: &Cluster) -> BTreeMap<String, Value> {
 fn reset(cluster: &Cluster) {
     khactl(cluster, "cp2", "reset --force --yes").ok();
     cluster.await_idle("cp2");
-}
-
-fn now_ms() -> i64 {
-    let since = khactl_sys::clock::wall()
-        .duration_since(UNIX_EPOCH)
-        .unwrap();
-    i64::try_from(since.as_millis()).unwrap()
 }

@@ -17,7 +17,7 @@ const NEW: &str = "/var/lib/khactl/bundles/new";
 #[test]
 fn kubernetes_and_etcd_are_upgraded_under_traffic() {
     let old = bundle_of(OLD);
-    let first = with_older_etcd(&old);
+    let first = with_older_etcd(&old, "older-etcd");
     let cluster = Cluster::boot_nodes_of("kubeup", 3, 1, Path::new(&first.path()));
     let addons = addons_with_versioned_kube_proxy(&cluster);
     cluster.form_from(&format!("{}{addons}", cluster.spec().yaml()));
@@ -115,11 +115,9 @@ fn kube_proxy_image(tag: &str) -> String {
     format!("localhost/kube-proxy:{tag}")
 }
 
-fn with_older_etcd(bundle: &Path) -> BundleCopy {
-    let (copy, older) = (
-        BundleCopy::of(bundle),
-        fetched("scripts/kube", "older-etcd"),
-    );
+/// `which` is an argument of `scripts/kube`.
+pub(super) fn with_older_etcd(bundle: &Path, which: &str) -> BundleCopy {
+    let (copy, older) = (BundleCopy::of(bundle), fetched("scripts/kube", which));
     let printed = std::process::Command::new(older.join("etcd"))
         .arg("--version")
         .output()
@@ -127,7 +125,8 @@ fn with_older_etcd(bundle: &Path) -> BundleCopy {
     let printed = String::from_utf8(printed.stdout).unwrap();
     let version = printed.split_whitespace().nth(2).unwrap();
     assert_ne!(version, bundle_versions().1);
-    for binary in ["etcd", "etcdctl", "etcdutl"] {
+    let binaries = ["etcd", "etcdctl", "etcdutl"].into_iter();
+    for binary in binaries.filter(|binary| older.join(binary).exists()) {
         copy.replace(binary, &older.join(binary));
         copy.edit_manifest(|manifest| manifest["programs"][binary]["version"] = json!(version));
     }
@@ -135,7 +134,7 @@ fn with_older_etcd(bundle: &Path) -> BundleCopy {
     copy
 }
 
-fn apply(cluster: &Cluster, bundle: &str) -> khactl_tests::Outcome {
+pub(super) fn apply(cluster: &Cluster, bundle: &str) -> khactl_tests::Outcome {
     khactl(
         cluster,
         "cp1",

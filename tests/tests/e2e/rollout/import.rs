@@ -167,7 +167,19 @@ fn the_rollback_needs_a_confirmation_and_a_backup(hosts: &Hosts, inventory: &Pat
         .ok();
     let key: Value = serde_json::from_str(&key).expect("JSON");
     vars["khactl_backup_recipients"] = json!([key["recipient"]]);
+    // Hard links cannot cross this mount.
+    hosts
+        .sh(
+            "cp2",
+            "mount --bind /var/lib/khactl-import /var/lib/khactl-import",
+        )
+        .ok();
     roll_back(&vars).ok();
+    for host in HOSTS {
+        let kept_after_etcd_stopped = "set -e; cd $(ls -d /var/lib/khactl-import/etcd-* | tail -n 1); \
+            grep -qa after-the-import member/snap/db; test . -nt /var/log/khactl/etcd.log";
+        hosts.sh(host, kept_after_etcd_stopped).ok();
+    }
     every_api_server_decrypts_the_secret(hosts);
     let newer = kubectl(hosts, "get configmap after-the-import");
     assert!(newer.stderr.contains("NotFound"), "{newer}");

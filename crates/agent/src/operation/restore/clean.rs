@@ -1,7 +1,6 @@
 //! A restore on a clean host, which becomes the first host of the cluster again.
 
 use futures::future::join_all;
-use khactl_backup::Point;
 use khactl_errors::codes;
 use khactl_model::carried_keys::InterruptedRotation;
 use khactl_model::command::{AddToken, OperationKind};
@@ -10,6 +9,7 @@ use khactl_model::rehearsal::{self, LIMITS};
 use khactl_model::spec::{ClusterSpec, Mode, TargetSpec, ValidSpec};
 use khactl_model::state::{ClusterState, Key, Origin, PENDING_READ_KEYS, READ_KEYS, Role};
 use khactl_pki::San;
+use khactl_plan::maintenance::backup::restore::{ENDPOINT, SIGNER};
 use khactl_plan::maintenance::backup::reused_address;
 use khactl_plan::maintenance::keys::requested;
 use khactl_plan::spec::{encryption, spec_files};
@@ -20,9 +20,12 @@ use std::sync::Arc;
 use tokio::sync::MutexGuard;
 use zeroize::Zeroizing;
 
-use super::{CONTEXT, VERIFY, described, point, require_compatible, unconfirmed, verify};
-use crate::backup::ancestors;
+use super::{
+    CONTEXT, VERIFY, described, point_text, require_compatible, signer_digits, unconfirmed, verify,
+    warn_of_older_etcd,
+};
 use crate::backup::contents::{self, ArgumentFile, Contents};
+use crate::backup::lineage;
 use crate::backup::source::Verified;
 use crate::backup::targets::credentials_name;
 use crate::error::AgentError;
@@ -37,7 +40,6 @@ use crate::state::member::Member;
 use crate::time;
 
 const CLUSTER: &str = "cluster";
-const SIGNER: &str = "signer";
 /// The parameter that records the restored time and revision.
 const RESTORED: &str = "restored";
 
@@ -94,14 +96,6 @@ pub(super) async fn run(
 
 /// What a request asks for. The cluster, the signer and the content are included only if it names them.
 async fn params(request: &v1::RestoreRequest, rehearsal: bool) -> Params {
-    let point = match point(request) {
-        Point::Latest => "latest".to_owned(),
-        Point::Time(at_ms) if at_ms % 1000 == 0 => time::utc_text(at_ms),
-        Point::Time(at_ms) => {
-            time::utc_text(at_ms).replace('Z', &format!(".{:03}Z", at_ms.rem_euclid(1000)))
-        }
-        Point::Revision(revision) => format!("revision {revision}"),
-    };
     // Comments and the layout make no difference.
     let text = &request.spec_yaml;
     let spec = match preflight::parse_spec(text, None) {
@@ -116,8 +110,8 @@ async fn params(request: &v1::RestoreRequest, rehearsal: bool) -> Params {
             rerun::SOURCE,
             request.source.trim_end_matches('/').to_owned(),
         ),
-        ("s3-endpoint", endpoint.unwrap_or_default()),
-        ("point", point),
+        (ENDPOINT, endpoint.unwrap_or_default()),
+        ("point", point_text(request)),
         ("history", request.history.clone()),
         ("spec", spec),
         (
@@ -134,12 +128,6 @@ async fn params(request: &v1::RestoreRequest, rehearsal: bool) -> Params {
     let named = if_named.into_iter().filter(|(_, value)| !value.is_empty());
     let all = always.into_iter().chain(named);
     all.map(|(name, value)| (name.to_owned(), value)).collect()
-}
-
-fn signer_digits(fingerprint: &str) -> String {
-    fingerprint
-        .trim_start_matches("sha256:")
-        .to_ascii_lowercase()
 }
 
 /// Verifies the backup, prepares etcd's data, and creates the cluster in the Raft log.
@@ -170,6 +158,7 @@ async fn create(
         spec = spec.for_rehearsal(own_address);
     }
     require_compatible(&verified, &spec)?;
+    warn_of_older_etcd(&verified, &spec, progress).await;
     if !request.spec_yaml.is_empty() {
         preflight::spec_files::refuse_in_restore(CONTEXT, &agent.config, &files_in(backup), &spec)?;
     }
@@ -186,11 +175,13 @@ async fn create(
         (CLUSTER.to_owned(), cluster_id.clone()),
         (SIGNER.to_owned(), signer_digits(&manifest.signer)),
         (RESTORED.to_owned(), described(&verified)),
+        verified.origin.parameter(),
     ]);
     let live = live_encryption(backup, &spec, &files)?;
     let mut seed = seed(backup, &live, cluster_id, params)?;
-    let timelines = ancestors::inherited(backup, &manifest.description);
-    seed.add_secret(ancestors::TIMELINES, "", &timelines)?;
+    for (name, content) in lineage::inherited(&verified) {
+        seed.add_secret(name, "", &content)?;
+    }
     if rehearsal {
         let credentials = credentials_name("");
         seed.secrets

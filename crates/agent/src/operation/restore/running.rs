@@ -2,13 +2,12 @@
 
 mod input;
 
-use khactl_backup::Point;
 use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{GENERATION, Key, OperationState, PENDING_READ_KEYS, READ_KEYS, STOP};
 use khactl_plan::maintenance::backup::restore::{
-    self, ARCHIVE, Admission, BYTES, POINT, REPLACED, RESTORED, SOURCE,
+    self, ARCHIVE, Admission, BYTES, ENDPOINT, POINT, REPLACED, RESTORED, SIGNER, SOURCE,
 };
 use khactl_plan::spec::encryption::{self, storage_prefix};
 use khactl_plan::spec::features::requirement;
@@ -18,8 +17,9 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
-use super::{CONTEXT, VERIFY, point, unconfirmed};
+use super::{CONTEXT, VERIFY, point_text, signer_digits, unconfirmed};
 use crate::backup::etcd_data::{self, replaced};
+use crate::backup::source::other_cluster;
 use crate::backup::{contents, create, managed_spec};
 use crate::error::AgentError;
 use crate::operation::follow::Follower;
@@ -66,6 +66,10 @@ pub(super) async fn run(
             "omit `--self-signed`, and replace the CA with `khactl certs rotate-ca kubernetes`",
         ));
     }
+    let own = &member.cluster.record.cluster_id;
+    if !request.cluster_id.is_empty() && request.cluster_id != *own {
+        return Err(other_cluster(&request.cluster_id, own));
+    }
     let params = request_params(request).await;
     let (id, resumed) = match admit(&member.cluster, &params)? {
         Admission::Follow(id) => (id, true),
@@ -95,11 +99,7 @@ pub(super) async fn run(
 
 /// The parameters by which a command that is run again finds its operation.
 async fn request_params(request: &v1::RestoreRequest) -> Params {
-    let point = match point(request) {
-        Point::Latest => "latest".to_owned(),
-        Point::Time(at_ms) => time::utc_text(at_ms),
-        Point::Revision(revision) => format!("revision {revision}"),
-    };
+    let point = point_text(request);
     let point = match &*request.history {
         "" => point,
         history => format!("{point} of history {history}"),
@@ -107,7 +107,14 @@ async fn request_params(request: &v1::RestoreRequest) -> Params {
     let mut params = BTreeMap::from([
         (SOURCE.to_owned(), request.source.clone()),
         (POINT.to_owned(), point),
+        (
+            ENDPOINT.to_owned(),
+            request.s3.clone().unwrap_or_default().endpoint,
+        ),
     ]);
+    if !request.signer.is_empty() {
+        params.insert(SIGNER.to_owned(), signer_digits(&request.signer));
+    }
     let archive = rerun::fingerprint(&Path::new("/").join(&request.source)).await;
     params.extend(archive.map(|digest| (ARCHIVE.to_owned(), digest)));
     params
@@ -176,7 +183,13 @@ async fn begin(
         (GENERATION.to_owned(), generation.to_string()),
         (BYTES.to_owned(), data.rebuilt.bytes.to_string()),
         (RESTORED.to_owned(), input.described),
+        input.origin.parameter(),
     ]);
+    params.extend(
+        input
+            .signer
+            .map(|signer| (SIGNER.to_owned(), signer_digits(&signer))),
+    );
     params.extend(previous().map(|path| (REPLACED.to_owned(), path)));
     let begun = async {
         member.cluster.barrier().await?;

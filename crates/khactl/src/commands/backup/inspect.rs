@@ -7,8 +7,7 @@ use std::path::Path;
 use futures::{StreamExt, stream};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish};
 use khactl_backup::{
-    Catalog, Chain, Error, FullName, Keys, Manifest, Point, SegmentName, Target, open_segment,
-    read_archive,
+    Catalog, Chain, Error, Keys, Manifest, Point, Target, open_segment, read_archive,
 };
 use khactl_errors::{chain, codes};
 use serde::Serialize;
@@ -52,10 +51,8 @@ pub(super) async fn verify(args: &BackupReadArgs, output: Output) -> Result<(), 
     let (manifest, stored) = reader.open(|catalog| catalog.choose(Point::Latest)).await?;
     let mut segments = Vec::new();
     if let Some((target, chain)) = stored {
+        reader.verify_segments(&*target, &chain, &manifest).await?;
         segments = chain.segments;
-        reader
-            .verify_segments(&*target, &segments, &manifest)
-            .await?;
     }
     if args.signer.is_none() {
         warn(
@@ -144,22 +141,31 @@ impl<'a> Reader<'a> {
             Err(ids) if ids.is_empty() => return Err(failed(Error::NoBackup)),
             Err(ids) => return Err(failed(Error::SeveralClusters { ids })),
         };
-        let catalog = Catalog::read(&*target, &id).await.map_err(&failed)?;
+        let mut catalog = Catalog::read(&*target, &id).await.map_err(&failed)?;
+        let directory = tempfile::tempdir()
+            .map_err(|cause| failed(Error::io("cannot create a temporary directory", cause)))?;
+        let scratch = directory.path().join("archive");
+        let checked = catalog.check_lineage(&*target, &id, (&self.keys, &[]), &[], Some(&scratch));
+        if let Some(warning) = checked.await.warning() {
+            warn(&warning);
+        }
         let catalog = catalog.history(args.history.as_deref()).map_err(&failed)?;
         let chain = choose(&catalog).map_err(&failed)?;
         let object = chain.full.path(&id);
         let manifest = match target.local_path(&object) {
             Some(file) => self.read_file(&file)?,
-            None => self.download(&*target, &object, chain.size).await?,
+            None => {
+                self.download(&*target, &object, chain.size, &scratch)
+                    .await?
+            }
         };
-        if manifest.description.cluster_id != id
-            || FullName::of(&manifest.description) != chain.full
-        {
+        if manifest.description.cluster_id != id {
             return Err(failed(Error::Altered {
                 object,
                 cause: "its content does not match its name".into(),
             }));
         }
+        chain.check_archive(&manifest).map_err(&failed)?;
         Ok((manifest, Some((target, chain))))
     }
 
@@ -168,17 +174,15 @@ impl<'a> Reader<'a> {
         target: &dyn Target,
         object: &str,
         size: u64,
+        file: &Path,
     ) -> Result<Manifest, Failure> {
-        let failed = failed(&self.context);
-        let directory = tempfile::tempdir()
-            .map_err(|cause| failed(Error::io("cannot create a temporary directory", cause)))?;
-        let (file, bar) = (directory.path().join("archive"), self.bar("download", size));
+        let bar = self.bar("download", size);
         let copied = target
-            .get(object, &file, &|done| bar.set_position(done))
+            .get(object, file, &|done| bar.set_position(done))
             .await;
         bar.finish_and_clear();
-        copied.map_err(failed)?;
-        self.read_file(&file)
+        copied.map_err(failed(&self.context))?;
+        self.read_file(file)
     }
 
     fn read_file(&self, path: &Path) -> Result<Manifest, Failure> {
@@ -204,17 +208,17 @@ impl<'a> Reader<'a> {
     async fn verify_segments(
         &self,
         target: &dyn Target,
-        names: &[SegmentName],
+        chain: &Chain,
         manifest: &Manifest,
     ) -> Result<(), Failure> {
         let id = &manifest.description.cluster_id;
-        let mut downloads = stream::iter(names)
+        let mut downloads = stream::iter(&chain.segments)
             .map(|name| async move { (name, target.read(&name.path(id)).await) })
             .buffered(DOWNLOADS);
         while let Some((name, bytes)) = downloads.next().await {
             let context = format!("verify the segment {}", name.file_name());
             bytes
-                .and_then(|bytes| open_segment(*name, &bytes, manifest, &self.keys))
+                .and_then(|bytes| open_segment(chain, *name, &bytes, manifest, &self.keys))
                 .map_err(failed(&context))?;
         }
         Ok(())

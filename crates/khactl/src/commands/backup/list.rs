@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use indicatif::HumanBytes;
-use khactl_backup::{Catalog, Listing};
+use khactl_backup::{Catalog, Fork, Listing};
 use khactl_proto::v1::ListBackupsRequest;
 
 use super::{failed, parse_answer, source};
@@ -46,9 +46,10 @@ async fn read(location: &str, args: &BackupListArgs) -> Result<Vec<Listing>, Fai
     let clusters = source::clusters(&*target, args.cluster.as_deref()).await;
     let mut listings = Vec::new();
     for id in clusters.map_err(failed(CONTEXT))? {
-        let catalog = Catalog::read(&*target, &id)
+        let mut catalog = Catalog::read(&*target, &id)
             .await
             .map_err(failed(CONTEXT))?;
+        catalog.check_signatures(&*target, &id, &|_, _| true).await;
         listings.push(Listing::of("", location, &id, &catalog));
     }
     Ok(listings)
@@ -70,6 +71,10 @@ fn render(listing: &Listing) -> String {
     };
     let histories = listing.histories.iter();
     let head = histories.fold(head, |head, history| format!("{head}\n{label} {history}"));
+    let head = listing
+        .forks
+        .iter()
+        .fold(head, |head, fork| format!("{head}\n{}", forked(fork)));
     if listing.fulls.is_empty() {
         return format!("{head}\nno backups");
     }
@@ -88,9 +93,20 @@ fn render(listing: &Listing) -> String {
     )
 }
 
-/// Ranges and gaps in the order of their revisions.
+fn forked(fork: &Fork) -> String {
+    let origin = match (fork.revision, &fork.parent) {
+        (Some(revision), Some(parent)) => format!(" from revision {revision} of {parent}"),
+        (Some(revision), None) => format!(" from revision {revision}"),
+        (None, Some(parent)) => format!(" from {parent}"),
+        (None, None) => String::new(),
+    };
+    let (id, at, cause) = (&fork.id, timestamp::show(fork.at_ms), fork.cause);
+    format!("fork {id} at {at}{origin}: {cause}")
+}
+
+/// The ranges, oldest first, each followed by its gap. Revisions repeat after a recovery in place, so they do not give the order.
 fn intervals(listing: &Listing) -> impl Iterator<Item = Vec<String>> {
-    let ranges = listing.ranges.iter().map(|range| {
+    let ranges = listing.ranges.iter().enumerate().map(|(index, range)| {
         // Both ends are shown as times that `--to-time` accepts.
         let from_ms = range.from_ms.saturating_add(999).div_euclid(1000) * 1000;
         let times = if from_ms <= range.to_ms {
@@ -98,22 +114,47 @@ fn intervals(listing: &Listing) -> impl Iterator<Item = Vec<String>> {
         } else {
             [range.from_ms, range.to_ms].map(timestamp::show_exactly)
         };
-        (range.from_revision, range.to_revision, "restorable", times)
+        (
+            2 * index + 1,
+            range.from_revision,
+            range.to_revision,
+            "restorable",
+            times,
+        )
     });
     let gaps = listing.gaps.iter().map(|gap| {
         let times = [gap.from_ms, gap.to_ms].map(timestamp::show);
-        (gap.from_revision, gap.to_revision, "GAP", times)
+        let mut ranges = listing.ranges.iter();
+        let before = ranges.rposition(|range| {
+            (range.to_ms, range.to_revision + 1) == (gap.from_ms, gap.from_revision)
+        });
+        let after = || {
+            listing
+                .ranges
+                .iter()
+                .rposition(|range| range.from_revision == gap.to_revision + 1)
+        };
+        let place = before
+            .map(|index| 2 * index + 2)
+            .or_else(|| Some(2 * after()?));
+        (
+            place.unwrap_or(usize::MAX),
+            gap.from_revision,
+            gap.to_revision,
+            "GAP",
+            times,
+        )
     });
     let mut rows: Vec<_> = ranges.chain(gaps).collect();
     rows.sort();
-    rows.into_iter().map(|(first, last, kind, [from, to])| {
+    rows.into_iter().map(|(_, first, last, kind, [from, to])| {
         vec![kind.into(), from, to, format!("{first}-{last}")]
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use khactl_backup::{Gap, ListedFull, Range};
+    use khactl_backup::{Cause, Gap, ListedFull, Range};
 
     use super::*;
 
@@ -143,8 +184,16 @@ mod tests {
             from_revision: 21,
             to_revision: 30,
         });
+        listing.forks.push(Fork {
+            id: "b2".into(),
+            at_ms: 60_500,
+            cause: Cause::RecoveryInPlace,
+            parent: Some("a1".into()),
+            revision: Some(18),
+        });
         insta::assert_snapshot!(render(&listing), @r"
         offsite: s3://b, cluster c1
+        fork b2 at 1970-01-01T00:01:00Z from revision 18 of a1: recovery in place
         FULL BACKUP           REVISION  SIZE      PATH
         1970-01-01T00:00:01Z  5         2.00 KiB  c1/full/a
         RANGE       FROM                    TO                      REVISIONS

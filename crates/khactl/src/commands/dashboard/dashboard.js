@@ -42,7 +42,7 @@ const UNAUTHORIZED = "The access token is missing or wrong. Open the URL that `k
 const TONES = Object.entries({
   ok: ["ready", "done", "passed", "active", "component-ready", "resolved"],
   info: ["joining", "leaving", "running", "next", "vip-acquired", "leader-elected", "draining", "updating", "rebooting", "removing"],
-  warn: ["degraded", "unknown", "starting", "waiting", "paused", "skipped", "vip-released", "maintenance"],
+  warn: ["degraded", "unknown", "starting", "waiting", "paused", "skipped", "vip-released", "backup-gap", "maintenance"],
   bad: ["silent", "not-ready", "back-off", "failed", "component-exited", "problem"],
 });
 

@@ -15,7 +15,7 @@ const METRICS_URL: &str = "http://127.0.0.1:2381";
 /// backup expires.
 const CORRUPT_CHECK_TIME: &str = "4h";
 /// Log entries between two snapshots. etcd keeps them in memory, and its default of 100,000 takes too much on a control-plane host.
-const SNAPSHOT_COUNT: &str = "10000";
+pub(crate) const SNAPSHOT_COUNT: u64 = 10_000;
 /// As kubeadm sets it. With etcd's ten minutes, the API server's caches of quiet resources fall behind compaction.
 const WATCH_PROGRESS_INTERVAL: &str = "5s";
 /// The first release with a flag for that.
@@ -60,7 +60,7 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
         .set("peer-trusted-ca-file", format!("{pki}/ca.crt"))
         .set("experimental-initial-corrupt-check", "true")
         .set("experimental-corrupt-check-time", CORRUPT_CHECK_TIME)
-        .set("snapshot-count", SNAPSHOT_COUNT);
+        .set("snapshot-count", SNAPSHOT_COUNT.to_string());
     let profile = cx.spec.control_plane.etcd.profile;
     if profile != EtcdProfile::Standard {
         flags

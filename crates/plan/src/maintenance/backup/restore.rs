@@ -14,6 +14,10 @@ pub const SOURCE: &str = "source";
 pub const POINT: &str = "point";
 /// The parameter that tells apart two archives at one path.
 pub const ARCHIVE: &str = "archive";
+/// The parameter with the S3 endpoint that was asked for.
+pub const ENDPOINT: &str = "s3-endpoint";
+/// The parameter with the digits of the backup's signer.
+pub const SIGNER: &str = "signer";
 /// The parameter that describes the restored data, with its time.
 pub const RESTORED: &str = "restored";
 /// The parameter with the directory in which the restore's host keeps its previous data.
@@ -39,7 +43,7 @@ pub enum Admission {
     },
 }
 
-/// Compares a command's [`SOURCE`], [`POINT`] and [`ARCHIVE`] with those of the unfinished restore, if there is one.
+/// Compares a command's parameters with those of the unfinished restore, if there is one.
 pub fn admit(state: &ClusterState, asked: &BTreeMap<String, String>, now_ms: i64) -> Admission {
     let Some((id, running)) = state.running(OperationKind::Restore) else {
         if state.restore_needs_rollback() {
@@ -52,10 +56,13 @@ pub fn admit(state: &ClusterState, asked: &BTreeMap<String, String>, now_ms: i64
     };
     let same = |name| match (running.params.get(name), asked.get(name)) {
         (Some(one), Some(other)) => one.trim_end_matches('/') == other.trim_end_matches('/'),
-        // The archive may be on another host, and older agents do not record it.
-        _ => name == ARCHIVE,
+        // The archive may be on another host, the signer is optional, and older agents record neither those nor the endpoint.
+        _ => ![SOURCE, POINT].contains(&name),
     };
-    if [SOURCE, POINT, ARCHIVE].into_iter().all(same) {
+    if [SOURCE, POINT, ARCHIVE, ENDPOINT, SIGNER]
+        .into_iter()
+        .all(same)
+    {
         return Admission::Follow(id);
     }
     let mut steps = running.steps.iter();
@@ -70,7 +77,7 @@ pub fn admit(state: &ClusterState, asked: &BTreeMap<String, String>, now_ms: i64
         },
     };
     let cause = format!(
-        "operation {id} is still restoring {}, and this command names another backup or time",
+        "operation {id} is still restoring {}, and this command names another backup, time, endpoint or signer",
         restored(running)
     );
     Admission::Refuse { cause, advice }

@@ -1,9 +1,9 @@
 //! What operators and faults do to the simulated cluster. An action that is refused or impossible does nothing.
 
-use khactl_model::command::{Command, KeyCommand, UpgradeCommand};
+use khactl_backup::Origin;
+use khactl_model::command::{Command, KeyCommand, OperationKind, UpgradeCommand};
 use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver};
 use khactl_model::state::{Key, PENDING_READ_KEYS};
-use khactl_plan::maintenance::backup::revision_bump;
 use khactl_plan::operation::abort;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -12,6 +12,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
 use super::Checked;
 use super::data::{self, name};
+use super::membership::{self, Disk, Recovery};
 use super::world::World;
 use crate::fake::healthy_etcd;
 
@@ -30,6 +31,17 @@ pub(super) enum Action {
     BlockDrains,
     /// A copy of the cluster writes to its target.
     ForeignBackup,
+    /// The backup host's disk has room for segments, but not for a full backup.
+    BlockFullBackups,
+    /// The backup host's agent restarts, and forgets the changes that it has not spooled.
+    RestartShipper,
+    /// The same, and of its spooled segments only the newest reaches the target.
+    LoseUploads,
+    /// This host's clock is off by so many seconds.
+    Skew(u64, i64),
+    Join,
+    Remove(u64),
+    Recover(Recovery),
     /// Every fault ends, except damage to data.
     Heal,
 }
@@ -124,6 +136,36 @@ pub(super) fn sequence_with_nodes(seed: u64) -> Vec<Action> {
     actions
 }
 
+/// A shorter sequence, mixed with what changes the members and the backups' lineage.
+pub(super) fn sequence_with_recoveries(seed: u64) -> Vec<Action> {
+    let host = || 1..=3_u64;
+    let keys = || select(vec![Key::Lease, Key::Sealing, Key::Encryption]);
+    let disk = select(vec![Disk::Bump, Disk::FullBackup, Disk::Segments]);
+    let recovery = (
+        host(),
+        0..8_u8,
+        disk,
+        any::<bool>(),
+        prop::option::of(keys()),
+    );
+    let action = prop_oneof![
+        4 => recovery.prop_map(|(survivor, lag, disk, ships, rotates)| {
+            Action::Recover(Recovery { survivor, lag, disk, ships, rotates })
+        }),
+        4 => (1..25_u8).prop_map(Action::Rounds),
+        2 => keys().prop_map(|key| Action::Operator(Request::Rotate(key))),
+        2 => (host(), select(vec![-600, -30, 30, 600])).prop_map(|(host, seconds)| Action::Skew(host, seconds)),
+        1 => host().prop_map(Action::Remove),
+        6 => select(vec![Action::Join, Action::Join, Action::BlockFullBackups, Action::RestartShipper, Action::LoseUploads]),
+    ];
+    let mut actions = sequence(seed);
+    actions.truncate(6);
+    for (index, action) in sample(&prop::collection::vec((0..24_usize, action), 6..18), !seed) {
+        actions.insert(index.min(actions.len()), action);
+    }
+    actions
+}
+
 fn sample<S: Strategy>(strategy: &S, seed: u64) -> S::Value {
     let random = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
     let mut runner = TestRunner::new_with_rng(ProptestConfig::default(), random);
@@ -136,12 +178,21 @@ impl Action {
             Self::Rounds(count) => return world.rounds(count),
             Self::TwoHours => world.skip(2 * 3_600),
             Self::Operator(request) => request.apply(world),
-            Self::Host(host, fault) => fault.apply(world, host),
+            Self::Host(host, fault) => fault.apply(world, world.member(host)),
             Self::MissTurn => miss_turn(world)?,
             Self::LoseNode => world.cluster.nodes.silent = ["n1".to_owned()].into(),
             Self::BlockDrains => world.cluster.nodes.budget_blocks = true,
             Self::HangTarget => world.target.hangs = true,
             Self::ForeignBackup => world.target.add_foreign(&world.cluster),
+            Self::BlockFullBackups => world.target.lacks_room = true,
+            Self::RestartShipper => world.target.restart_shipper(),
+            Self::LoseUploads => world.target.lose_uploads(),
+            Self::Skew(host, seconds) => {
+                world.target.skew_s.insert(world.member(host), seconds);
+            }
+            Self::Join => membership::join(world),
+            Self::Remove(host) => membership::remove(world, world.member(host)),
+            Self::Recover(recovery) => recovery.apply(world)?,
             Self::Heal => world.heal(),
         }
         world.rounds(1)
@@ -167,6 +218,8 @@ fn miss_turn(world: &mut World) -> Checked {
 
 impl Request {
     pub(super) fn apply(self, world: &mut World) {
+        let members = [1, 2, 3].map(|number| world.member(number));
+        let member = |number: u64| members[usize::try_from(number - 1).unwrap()];
         let cluster = &mut world.cluster;
         let running: Vec<_> = cluster
             .state
@@ -177,12 +230,12 @@ impl Request {
             Self::Restart(component) => cluster.restart(component),
             Self::RebootAll => cluster.reboot_all(),
             Self::ConfigureNodes => return cluster.nodes.configure(&cluster.now_ms.to_string()),
-            Self::Maintenance(host) => return cluster.set_maintenance(name(host), true),
+            Self::Maintenance(host) => return cluster.set_maintenance(name(member(host)), true),
             Self::Rollout => cluster.roll_out(),
             Self::Defragment => cluster.defragment(""),
             Self::Repair(host) => {
                 world.data.compare(cluster);
-                cluster.force_repair(name(host))
+                cluster.force_repair(name(member(host)))
             }
             Self::Upgrade => cluster.begin_if_idle(crate::upgrading::begin("3.5.40", true)),
             Self::Finalize => cluster.begin_if_idle(Command::Upgrade(UpgradeCommand::Finalize)),
@@ -190,7 +243,7 @@ impl Request {
                 let next = vec![data::secret(key.name(), &format!("key-{}", cluster.now_ms))];
                 cluster.begin_if_idle(Command::Keys(KeyCommand::Begin { next }))
             }
-            Self::Restore(host, newest) => return restore(world, host, newest),
+            Self::Restore(host, newest) => return restore(world, member(host), newest),
             Self::Token => return world.target.tokens += 1,
             Self::Pause(paused) => {
                 for operation in running {
@@ -222,26 +275,33 @@ fn restore(world: &mut World, host: u64, newest: bool) {
             PENDING_READ_KEYS,
             &archive.keys.join(","),
         )));
-        let mut copy = archive.copy.clone();
-        copy.timeline = generation;
-        copy.revision += revision_bump(
-            copy.revision,
-            world
-                .target
-                .catalog
-                .highest_revision()
-                .max(world.data.acknowledged.revision),
-            cluster.wall_s * 1000,
-        );
+        let (timeline, mut copy) = (archive.timeline, archive.copy.clone());
+        let (id, _) = cluster.state.running(OperationKind::Restore).unwrap();
+        let origin = Origin {
+            timeline,
+            revision: copy.revision,
+        };
+        cluster
+            .state
+            .operations
+            .get_mut(&id)
+            .unwrap()
+            .params
+            .extend([origin.parameter()]);
+        let highest = world
+            .target
+            .catalog
+            .highest_revision()
+            .max(world.data.acknowledged.revision);
+        copy.fork(generation, Some(highest), cluster.wall_s * 1000);
         world.data.stage(host, generation, copy);
     }
 }
 
 impl Fault {
     fn apply(self, world: &mut World, host: u64) {
+        let may_be_lost = world.tolerates_loss();
         let (cluster, data) = (&mut world.cluster, &mut world.data);
-        // Raft keeps its quorum, because nothing is planned without one.
-        let may_be_lost = cluster.silent.is_empty();
         let is_old = cluster.released_agents.contains(&host);
         match self {
             Self::PowerOff if may_be_lost => {
@@ -254,7 +314,11 @@ impl Fault {
                 cluster.released_agents.insert(host);
             }
             Self::Reboot => world.stop_processes(host),
-            Self::Elect if !cluster.silent.contains(&host) => cluster.elect(host),
+            Self::Elect
+                if !cluster.silent.contains(&host) && cluster.raft.voters.contains(&host) =>
+            {
+                cluster.elect(host);
+            }
             Self::Corrupt => data.damage(cluster, host, false),
             Self::RollBackDisk => data.damage(cluster, host, true),
             Self::FillDisk => {

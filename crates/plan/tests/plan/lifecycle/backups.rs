@@ -1,7 +1,11 @@
-//! The model of a backup target. The schedule, retention, histories and the keys of a restore are decided by the real code.
+//! The model of a backup host and its target. The real code decides the lineage, where continuous backup resumes, the schedule,
+//! retention, histories and the keys of a restore.
 
-use khactl_backup::{Ancestor, Catalog, FullKind, FullName, Point, Retention, SegmentName};
-use khactl_model::command::Command;
+use khactl_backup::{
+    Ancestor, Ancestry, Branch, Catalog, Cause, FullKind, FullName, Lineage, Point, Record,
+    Retention, SegmentName, timeline,
+};
+use khactl_model::command::{Command, SealedSecret};
 use khactl_model::spec::BackupSpec;
 use khactl_model::state::{BackupRecord, ClusterState};
 use khactl_model::status::{BackupStatus, ClusterStatus};
@@ -9,7 +13,7 @@ use khactl_plan::maintenance::backup::{describe, full_is_due, is_due, revision_b
 use std::collections::BTreeMap;
 
 use super::data::{self, Data, Database, keys_of};
-use super::{Checked, Defect, ensure};
+use super::{Checked, Defect, ensure, restores};
 use crate::fake::FakeCluster;
 
 const RETENTION: Retention = Retention {
@@ -20,93 +24,170 @@ const RETENTION: Retention = Retention {
     monthly: 0,
 };
 const FOREIGN_TIMELINE: u64 = 2;
+const LINEAGE: &str = "backup-lineage";
+/// Segments wait in the spool for this many rounds.
+const SPOOLED: usize = 2;
 /// The hourly schedule, and the time that a backup may take.
 const OVERDUE_MS: i64 = 75 * 60_000;
 
 #[derive(Clone)]
 pub(super) struct Archive {
+    pub timeline: u64,
     pub copy: Database,
     pub keys: Vec<String>,
+}
+
+/// Where the backup host's watch is.
+#[derive(Clone, Copy)]
+struct Shipper {
+    host: u64,
+    branch: Branch,
+    revision: i64,
+    at_ms: i64,
 }
 
 #[derive(Clone)]
 pub(super) struct Target {
     pub hangs: bool,
+    /// The backup host cannot take a full backup.
+    pub lacks_room: bool,
+    /// Segments stay in the spool.
+    pub delays_uploads: bool,
+    /// An operator asks for a full backup.
+    pub is_requested: bool,
     /// The number of join tokens, each of which triggers a backup.
     pub tokens: u32,
+    /// How far each host's clock is ahead.
+    pub skew_s: BTreeMap<u64, i64>,
     spec: BackupSpec,
     pub catalog: Catalog,
-    archives: BTreeMap<FullName, Archive>,
-    ancestors: Vec<Ancestor>,
-    /// The revision and the time up to which changes have been shipped.
-    shipped: (i64, i64),
-    foreign: Option<FullName>,
-    defect: Option<Defect>,
+    pub archives: BTreeMap<FullName, Archive>,
+    /// The data that each segment was read from.
+    pub segments: BTreeMap<SegmentName, Database>,
+    /// The data of the object that was uploaded last.
+    pub newest: Option<Database>,
+    pub ancestry: Ancestry,
+    shipper: Option<Shipper>,
+    spool: Vec<SegmentName>,
+    pub foreign: Option<FullName>,
+    pub defect: Option<Defect>,
 }
 
 impl Target {
     pub(super) fn new(cluster: &FakeCluster, defect: Option<Defect>) -> Self {
         Self {
             hangs: false,
+            lacks_room: false,
+            delays_uploads: false,
+            is_requested: false,
             tokens: 0,
+            skew_s: BTreeMap::new(),
             spec: crate::backup::hourly(cluster).backup.clone().unwrap(),
             catalog: Catalog::default(),
             archives: BTreeMap::new(),
-            ancestors: Vec::new(),
-            shipped: (0, 0),
+            segments: BTreeMap::new(),
+            newest: None,
+            ancestry: Ancestry::default(),
+            shipper: None,
+            spool: Vec::new(),
             foreign: None,
             defect,
         }
     }
 
     pub(super) fn archive(&self, newest: bool) -> Option<&Archive> {
-        let own = self.catalog.own(&self.ancestors);
-        let point = if newest {
-            Point::Latest
+        let own = self.catalog.own(&self.ancestry);
+        let chain = if newest {
+            own.choose_restorable()
         } else {
-            Point::Revision(own.ranges().first()?.from_revision)
+            own.choose(Point::Revision(own.ranges().first()?.from_revision))
         };
-        (!self.hangs).then(|| &self.archives[&own.choose(point).unwrap().full])
+        (!self.hangs).then(|| &self.archives[&chain.unwrap().full])
     }
 
+    /// A copy is restored on a clean host, and stores a full backup.
     pub(super) fn add_foreign(&mut self, cluster: &FakeCluster) {
+        let Some(last) = self
+            .ancestry
+            .records
+            .last()
+            .filter(|_| self.foreign.is_none())
+        else {
+            return;
+        };
+        let branch = Branch {
+            sequence: last.branch.sequence + 1,
+            writer: FOREIGN_TIMELINE,
+            former_writer: last.branch.writer,
+            cause: Cause::CleanRestore,
+            parent: last.timeline,
+            fork_revision: 1,
+        };
+        let mut theirs = self.ancestry.clone();
+        theirs.records.push(Record {
+            timeline: FOREIGN_TIMELINE,
+            branch,
+        });
+        self.catalog
+            .lineage
+            .extend(self.catalog.unpublished(&theirs));
         let created_at_ms = FullKind::Triggered.stamp(cluster.wall_s * 1000);
         let revision = revision_bump(0, self.catalog.highest_revision(), created_at_ms);
-        if self.foreign.is_none() {
-            let full = FullName {
-                created_at_ms,
-                timeline: FOREIGN_TIMELINE,
-                revision_from: revision,
-                revision,
-            };
-            self.catalog.fulls.push((full, 1));
-            self.foreign = Some(full);
-        }
+        let full = FullName {
+            created_at_ms,
+            timeline: FOREIGN_TIMELINE,
+            revision_from: revision,
+            revision,
+        };
+        self.catalog.fulls.push((full, 1));
+        self.foreign = Some(full);
+    }
+
+    pub(super) fn restart_shipper(&mut self) {
+        self.shipper = None;
+    }
+
+    pub(super) fn lose_uploads(&mut self) {
+        self.spool.drain(..self.spool.len().saturating_sub(1));
+        self.upload(0);
+        self.restart_shipper();
+    }
+
+    /// The backup host is lost, with the segments that it has not uploaded.
+    pub(super) fn lose_host(&mut self) {
+        self.spool.clear();
+        (self.delays_uploads, self.is_requested) = (false, false);
+        self.restart_shipper();
     }
 
     /// The leader ships the changes, and takes a full backup if one is due.
     pub(super) fn back_up(&mut self, cluster: &mut FakeCluster, data: &mut Data) -> Checked {
-        let (host, now_ms) = (cluster.leader_id, cluster.wall_s * 1000);
-        let is_able = !self.hangs
-            && !cluster.state.restore_stops_api()
-            && data::quorum(cluster).contains(&host)
-            && !data.suspects.contains(&host);
-        let Some(copy) = &data.copy(cluster, host).filter(|_| is_able).cloned() else {
+        let host = cluster.leader_id;
+        let now_ms = (cluster.wall_s + self.skew_s.get(&host).unwrap_or(&0)) * 1000;
+        let is_able =
+            !self.hangs && data::quorum(cluster).contains(&host) && !data.suspects.contains(&host);
+        let copy = data.copy(cluster, host).filter(|_| is_able).cloned();
+        let Some((copy, record)) = &copy.and_then(|copy| {
+            let record = self.record(cluster, &copy, now_ms)?;
+            Some((copy, record))
+        }) else {
+            self.upload(if self.hangs { usize::MAX } else { 0 });
             return self.check_status(&cluster.state, now_ms);
         };
-        self.ship(copy, now_ms);
+        self.ship(host, record, copy, now_ms);
         let keys = keys_of(&cluster.state);
-        let inputs = format!("{} {keys:?} {}", copy.timeline, self.tokens);
-        if !full_is_due(&self.spec, &cluster.state, &inputs, now_ms) {
+        let inputs = format!("{} {keys:?} {}", record.timeline, self.tokens);
+        let is_requested = std::mem::take(&mut self.is_requested);
+        if !is_requested && !full_is_due(&self.spec, &cluster.state, &inputs, now_ms) {
             return Ok(());
         }
         data.compare(cluster);
-        if data.suspects.contains(&host) {
+        if self.lacks_room || data.suspects.contains(&host) {
             return self.check_status(&cluster.state, now_ms);
         }
         let last = cluster.state.backups.last_full.as_ref();
-        let scheduled =
-            last.is_none_or(|last| is_due(&self.spec.schedule, last.created_at_ms, now_ms));
+        let scheduled = is_requested
+            || last.is_none_or(|last| is_due(&self.spec.schedule, last.created_at_ms, now_ms));
         let counted = scheduled || self.defect == Some(Defect::CountsTriggeredBackups);
         let kind = if counted {
             FullKind::Counted
@@ -116,7 +197,7 @@ impl Target {
         let (created_at_ms, revision) = (kind.stamp(now_ms), copy.revision);
         let full = FullName {
             created_at_ms,
-            timeline: copy.timeline,
+            timeline: record.timeline,
             revision_from: revision,
             revision,
         };
@@ -127,9 +208,11 @@ impl Target {
         })?;
         self.check_clean_restore(&cluster.state, copy)?;
         self.catalog.fulls.push((full, 1));
+        self.newest = Some(copy.clone());
         self.archives.insert(
             full,
             Archive {
+                timeline: record.timeline,
                 copy: Database {
                     damage: 0,
                     ..copy.clone()
@@ -147,31 +230,107 @@ impl Target {
         self.prune(scheduled)
     }
 
-    fn ship(&mut self, copy: &Database, now_ms: i64) {
-        let Database {
-            timeline, revision, ..
-        } = *copy;
-        if self
-            .ancestors
-            .last()
-            .is_some_and(|last| last.timeline == timeline)
+    /// Advances the lineage in the cluster state, and uploads it. `None` while etcd's data is being replaced.
+    fn record(
+        &mut self,
+        cluster: &mut FakeCluster,
+        copy: &Database,
+        now_ms: i64,
+    ) -> Option<Record> {
+        let stored = cluster.state.secrets.get(LINEAGE);
+        let stored = Lineage::decode(stored.map_or(&[], |secret| &secret.sealed));
+        let recovery = cluster.facts[data::name(cluster.leader_id)]
+            .etcd_recovery
+            .as_ref();
+        let lineage = stored.advance(&cluster.state, copy.etcd_id, recovery, 0)?;
+        let record = lineage.current()?;
+        assert_eq!(record.timeline, timeline(&cluster.state, copy.etcd_id));
+        if lineage == stored
+            && self
+                .ancestry
+                .timelines
+                .last()
+                .is_some_and(|last| last.timeline == record.timeline)
         {
-            let (first, from_ms) = (self.shipped.0 + 1, self.shipped.1);
-            self.catalog.segments.push(SegmentName {
-                timeline,
-                last: revision,
-                first,
-                from_ms,
-                to_ms: now_ms,
-            });
-        } else {
-            self.ancestors.push(Ancestor {
-                timeline,
-                revision,
-                from_ms: now_ms,
-            });
+            return Some(record);
         }
-        self.shipped = (revision, now_ms);
+        cluster.propose(Command::SetSecret(SealedSecret {
+            sealed: lineage.encode(),
+            ..data::secret(LINEAGE, "")
+        }));
+        let is_known =
+            |known: &Ancestor| lineage.records.iter().any(|r| r.timeline == known.timeline);
+        self.ancestry
+            .timelines
+            .retain(|known| is_known(known) && known.timeline != record.timeline);
+        self.ancestry.timelines.push(Ancestor {
+            timeline: record.timeline,
+            revision: copy.revision,
+            from_ms: now_ms,
+        });
+        if self.defect != Some(Defect::InfersLineage) {
+            self.ancestry.records = lineage.records;
+            self.catalog
+                .lineage
+                .extend(self.catalog.unpublished(&self.ancestry));
+        }
+        Some(record)
+    }
+
+    fn ship(&mut self, host: u64, record: &Record, copy: &Database, now_ms: i64) {
+        let running = self
+            .shipper
+            .filter(|found| (found.host, found.branch) == (host, record.branch));
+        let (after, from_ms) = running.map_or_else(
+            || (self.resume_after(record, copy), now_ms),
+            |shipper| (shipper.revision, shipper.at_ms.min(now_ms)),
+        );
+        let name = SegmentName {
+            timeline: record.timeline,
+            last: copy.revision,
+            first: after + 1,
+            from_ms,
+            to_ms: now_ms,
+        };
+        self.segments.insert(name, copy.clone());
+        self.spool.push(name);
+        self.upload(SPOOLED);
+        self.shipper = Some(Shipper {
+            host,
+            branch: record.branch,
+            revision: copy.revision,
+            at_ms: now_ms,
+        });
+    }
+
+    fn resume_after(&self, record: &Record, copy: &Database) -> i64 {
+        let mut catalog = self.catalog.clone();
+        catalog.segments.extend(&self.spool);
+        let after = if self.defect == Some(Defect::ResumesAtNewestFull) {
+            let tail = catalog.tail(&self.ancestry);
+            tail.filter(|tail| tail.full.timeline == record.timeline)
+                .map(|tail| tail.revision)
+        } else {
+            catalog.resume_after(&self.ancestry, copy.compacted, copy.revision)
+        };
+        after.unwrap_or(copy.revision)
+    }
+
+    /// Uploads all but the newest `kept` segments of the spool.
+    pub(super) fn upload(&mut self, kept: usize) {
+        if self.delays_uploads {
+            return;
+        }
+        for name in self.spool.drain(..self.spool.len().saturating_sub(kept)) {
+            self.catalog.segments.push(name);
+            let copy = &self.segments[&name];
+            // An earlier branch's segments can arrive after a later one's full backup.
+            if self.newest.as_ref().is_none_or(|newest| {
+                copy.forks.last().map(|f| f.1) >= newest.forks.last().map(|f| f.1)
+            }) {
+                self.newest = Some(copy.clone());
+            }
+        }
     }
 
     fn check_clean_restore(&self, state: &ClusterState, copy: &Database) -> Checked {
@@ -193,8 +352,8 @@ impl Target {
     }
 
     fn prune(&mut self, may_shorten: bool) -> Checked {
-        let listed = self.catalog.own(&self.ancestors).ranges();
-        let paths = self.catalog.prunable(&RETENTION, "", &self.ancestors);
+        let listed = self.catalog.own(&self.ancestry).ranges();
+        let paths = self.catalog.prunable(&RETENTION, "", &self.ancestry);
         if !paths.is_empty() {
             self.catalog
                 .fulls
@@ -203,26 +362,27 @@ impl Target {
                 .segments
                 .retain(|segment| !paths.contains(&segment.path("")));
         }
-        let own = self.catalog.own(&self.ancestors);
+        let own = self.catalog.own(&self.ancestry);
         let promised = if may_shorten { own.ranges() } else { listed };
-        for revision in promised
-            .iter()
-            .flat_map(|range| [range.from_revision, range.to_revision])
-        {
-            own.choose(Point::Revision(revision))
-                .map_err(|error| format!("restorable range: {error}"))?;
+        for range in &promised {
+            for revision in [range.from_revision, range.to_revision] {
+                restores::listed(&own, range, revision)?;
+            }
         }
-        let foreign = self.catalog.foreign(&self.ancestors).into_iter();
+        let foreign = self.catalog.foreign(&self.ancestry).into_iter();
         let reported: Vec<_> = foreign
             .flat_map(|(_, part)| part.fulls)
             .map(|(full, _)| full)
             .collect();
-        ensure(reported == self.foreign.as_slice(), || {
-            format!(
-                "green means safe: {reported:?} are reported as foreign, not {:?}",
-                self.foreign
-            )
-        })
+        ensure(
+            reported == self.foreign.as_slice() || self.defect == Some(Defect::InfersLineage),
+            || {
+                format!(
+                    "green means safe: {reported:?} are reported as foreign, not {:?}",
+                    self.foreign
+                )
+            },
+        )
     }
 
     fn check_status(&self, state: &ClusterState, now_ms: i64) -> Checked {

@@ -4,16 +4,25 @@ use khactl_model::command::SealedSecret;
 use khactl_model::component::ComponentName::{Etcd, KubeApiserver};
 use khactl_model::state::{ClusterState, EtcdStage, Key, READ_KEYS};
 use khactl_plan::effect::Effect;
+use khactl_plan::maintenance::backup::revision_bump;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, LazyLock};
 
 use super::{Checked, Defect, ensure};
 use crate::fake::{FakeCluster, member_id};
 use crate::repair::corruption::{EXIT, evidence};
 
-pub(super) const HOSTS: [u64; 3] = [1, 2, 3];
+/// The members' IDs.
+pub(super) fn hosts(cluster: &FakeCluster) -> Vec<u64> {
+    let mut ids: Vec<_> = cluster.state.hosts.values().map(|host| host.id).collect();
+    ids.sort_unstable();
+    ids
+}
 
 pub(super) fn name(host: u64) -> &'static str {
-    ["cp1", "cp2", "cp3"][usize::try_from(host).unwrap() - 1]
+    static NAMES: LazyLock<Vec<String>> =
+        LazyLock::new(|| (0..64).map(|id| format!("cp{id}")).collect());
+    &NAMES[usize::try_from(host).unwrap()]
 }
 
 /// A secret of the cluster state whose content is the names of keys.
@@ -42,9 +51,13 @@ pub(super) fn keys_of(state: &ClusterState) -> Vec<String> {
 /// One copy of etcd's data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Database {
-    /// Changes with each restore.
-    pub timeline: u64,
+    /// Changes with each restore, and with a recovery unless that is in place.
+    pub etcd_id: u64,
     pub revision: i64,
+    /// The history before this revision is gone.
+    pub compacted: i64,
+    /// The revisions after which its writes differ from those of any other copy, each with a number that is higher than any before.
+    pub forks: Arc<Vec<(i64, u64)>>,
     /// The key of each Secret. Each host rewrites its own, and only a rotation rewrites Secret 0.
     pub secrets: BTreeMap<u64, String>,
     /// 0 if the copy is intact, and otherwise its hash.
@@ -52,6 +65,21 @@ pub(super) struct Database {
 }
 
 impl Database {
+    /// Stands for the content at `revision`: two copies with the same number have had the same writes up to there.
+    pub(super) fn content_at(&self, revision: i64) -> u64 {
+        let fork = self.forks.iter().rfind(|(after, _)| *after < revision);
+        fork.map_or(0, |(_, number)| *number)
+    }
+
+    /// From here on it gets writes of its own. `highest` is the revision that a bump must exceed; `None`: it keeps its revision.
+    pub(super) fn fork(&mut self, number: u64, highest: Option<i64>, now_ms: i64) {
+        Arc::make_mut(&mut self.forks).push((self.revision, number));
+        if let Some(highest) = highest {
+            self.revision += revision_bump(self.revision, highest, now_ms);
+            (self.etcd_id, self.compacted) = (number, self.revision);
+        }
+    }
+
     pub(super) fn is_readable_with(&self, keys: &[String]) -> bool {
         self.secrets.values().all(|key| keys.contains(key))
     }
@@ -77,14 +105,22 @@ impl Data {
     pub(super) fn new(cluster: &FakeCluster, defect: Option<Defect>) -> Self {
         let keys = keys_of(&cluster.state);
         let acknowledged = Database {
-            timeline: 1,
+            etcd_id: 1,
             revision: 1,
+            compacted: 0,
+            forks: Arc::default(),
             secrets: [(0, keys[0].clone())].into(),
             damage: 0,
         };
         Self {
-            copies: HOSTS.map(|host| ((host, 0), acknowledged.clone())).into(),
-            loaded_keys: HOSTS.map(|host| (host, keys.clone())).into(),
+            copies: hosts(cluster)
+                .into_iter()
+                .map(|host| ((host, 0), acknowledged.clone()))
+                .collect(),
+            loaded_keys: hosts(cluster)
+                .into_iter()
+                .map(|host| (host, keys.clone()))
+                .collect(),
             acknowledged,
             suspects: BTreeSet::new(),
             defect,
@@ -101,7 +137,7 @@ impl Data {
 
     fn good_copies(&self, cluster: &FakeCluster) -> Vec<u64> {
         let is_good = |host: &u64| self.copy(cluster, *host) == Some(&self.acknowledged);
-        HOSTS.into_iter().filter(is_good).collect()
+        hosts(cluster).into_iter().filter(is_good).collect()
     }
 
     /// Corrupts a member silently, or rolls its disk back. The fault itself always leaves a good voter.
@@ -110,9 +146,11 @@ impl Data {
         let good = self.good_copies(cluster);
         if cluster.state.uncommitted_restore().is_some()
             || !voters.contains(&host)
-            || !good
-                .iter()
-                .any(|other| *other != host && voters.contains(other))
+            || !good.iter().any(|other| {
+                *other != host
+                    && voters.contains(other)
+                    && cluster.host(name(*other)).removal.is_none()
+            })
         {
             return;
         }
@@ -143,6 +181,18 @@ impl Data {
             }
             Effect::EtcdRemove { host_name, .. } if cluster.runs(host_name, Etcd) => {
                 cluster.exit(host_name, Etcd, 0);
+            }
+            Effect::RecoverEtcdData { .. } => {
+                let copy = self.copies.get_mut(&slot(cluster, host)).unwrap();
+                let recovery = &mut cluster.facts.get_mut(name(host)).unwrap().etcd_recovery;
+                recovery.as_mut().unwrap().revision = copy.revision;
+                let highest = cluster.not_bumped.is_none().then_some(copy.revision);
+                copy.fork(
+                    cluster.wall_ms().unsigned_abs() + 2,
+                    highest,
+                    cluster.wall_s * 1000,
+                );
+                self.acknowledged = copy.clone();
             }
             Effect::EtcdAddLearner { host_name, .. } => {
                 let source = self.copy(cluster, cluster.etcd_leader).unwrap().clone();
@@ -176,7 +226,10 @@ impl Data {
     /// Sets what the members answer if they are compared.
     fn publish_hashes(&self, cluster: &mut FakeCluster) {
         if self.defect != Some(Defect::BlamesExitingMember) {
-            cluster.etcd_hashes = HOSTS.map(|host| (host, self.hash(cluster, host))).into();
+            let hashes = hosts(cluster)
+                .into_iter()
+                .map(|host| (host, self.hash(cluster, host)));
+            cluster.etcd_hashes = hashes.collect();
         }
     }
 
@@ -215,8 +268,8 @@ impl Data {
                     data.secrets
                 )
             })?;
-            let timeline = self.copies[&slot(cluster, host)].timeline;
-            ensure(timeline == data.timeline, || {
+            let etcd_id = self.copies[&slot(cluster, host)].etcd_id;
+            ensure(etcd_id == data.etcd_id, || {
                 format!("last copy: cp{host} serves an uncommitted restore")
             })?;
             data.secrets.insert(host, keys[0].clone());
@@ -224,7 +277,7 @@ impl Data {
         }
         for host in quorum(cluster) {
             let copy = self.copies.get_mut(&slot(cluster, host)).unwrap();
-            if copy.timeline == self.acknowledged.timeline {
+            if copy.etcd_id == self.acknowledged.etcd_id {
                 *copy = Database {
                     damage: copy.damage,
                     ..self.acknowledged.clone()
@@ -253,25 +306,26 @@ impl Data {
     fn check_last_copy(&self, cluster: &FakeCluster) -> Checked {
         let before = cluster.state.backups.before_restore.as_ref();
         let is_intact = |host: u64| {
-            let slot = before.map_or_else(
-                || slot(cluster, host),
-                |members| (host, members[&host].generation),
-            );
+            let member = before.and_then(|members| members.get(&host));
+            let slot =
+                member.map_or_else(|| slot(cluster, host), |member| (host, member.generation));
             self.copies
                 .get(&slot)
-                .is_some_and(|copy| copy.damage == 0 && copy.timeline == self.acknowledged.timeline)
+                .is_some_and(|copy| copy.damage == 0 && copy.etcd_id == self.acknowledged.etcd_id)
         };
-        ensure(HOSTS.into_iter().any(is_intact), || {
+        ensure(hosts(cluster).into_iter().any(is_intact), || {
             "last copy: no member has intact data".to_owned()
         })
     }
 
     pub(super) fn is_replicated(&self, cluster: &FakeCluster) -> bool {
-        self.good_copies(cluster) == HOSTS
+        self.good_copies(cluster) == hosts(cluster)
     }
 
     pub(super) fn is_damaged(&self, cluster: &FakeCluster) -> bool {
-        HOSTS.into_iter().any(|host| self.hash(cluster, host) != 0)
+        hosts(cluster)
+            .into_iter()
+            .any(|host| self.hash(cluster, host) != 0)
     }
 }
 
@@ -286,7 +340,7 @@ fn running_voters(cluster: &FakeCluster) -> Vec<u64> {
                 .iter()
                 .any(|listed| listed.id == member_id(*host) && !listed.learner)
     };
-    HOSTS.into_iter().filter(votes).collect()
+    hosts(cluster).into_iter().filter(votes).collect()
 }
 
 /// The running voters if they are a majority, and otherwise none.

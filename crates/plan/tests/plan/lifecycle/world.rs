@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use super::actions::Request;
 use super::backups::Target;
-use super::data::{self, Data, HOSTS, name};
+use super::data::{self, Data, hosts, name};
 use super::{Checked, Defect, ensure};
 use crate::engine::unready_hosts;
 use crate::fake::{FakeCluster, spec};
@@ -75,7 +75,9 @@ impl World {
         self.cluster.silent.insert(host);
         self.cluster.unheard_ms.insert(host, 0);
         if self.cluster.leader_id == host {
-            self.cluster.elect(host % 3 + 1);
+            let all = hosts(&self.cluster);
+            let next = all.iter().find(|other| **other > host).unwrap_or(&all[0]);
+            self.cluster.elect(*next);
         }
     }
 
@@ -88,6 +90,24 @@ impl World {
             .clear();
     }
 
+    /// The member that an action's number stands for.
+    pub(super) fn member(&self, number: u64) -> u64 {
+        let all = hosts(&self.cluster);
+        all[usize::try_from(number - 1).unwrap() % all.len()]
+    }
+
+    /// Whether Raft keeps its quorum without another host. Nothing is planned without one.
+    pub(super) fn tolerates_loss(&self) -> bool {
+        let cluster = &self.cluster;
+        let staying = cluster
+            .state
+            .hosts
+            .values()
+            .filter(|host| host.removal.is_none());
+        let voters = staying.filter(|host| cluster.raft.voters.contains(&host.id));
+        cluster.silent.is_empty() && voters.count() >= 3
+    }
+
     pub(super) fn heal(&mut self) {
         self.cluster.silent.clear();
         self.cluster.nodes.silent.clear();
@@ -95,7 +115,11 @@ impl World {
         self.cluster.state.nodes.maintenance.clear();
         self.cluster.etcd_health.clear();
         self.cluster.released_agents.clear();
-        (self.broken_api_server, self.target.hangs) = (None, false);
+        (
+            self.broken_api_server,
+            self.target.hangs,
+            self.target.lacks_room,
+        ) = (None, false, false);
     }
 
     pub(super) fn rounds(&mut self, count: u8) -> Checked {
@@ -108,9 +132,12 @@ impl World {
         self.cluster.nodes_act();
         self.elect_etcd_leader();
         let mut reports = BTreeMap::new();
-        for id in HOSTS {
+        for id in hosts(&self.cluster) {
             if self.cluster.silent.contains(&id) {
                 continue;
+            }
+            if let Some(vip) = &mut self.cluster.facts.get_mut(name(id)).unwrap().vip {
+                vip.holder = Some(self.cluster.leader_id);
             }
             let host = self.cluster.host(name(id)).clone();
             self.cluster.take_defragmentation_turn(&host);
@@ -137,6 +164,8 @@ impl World {
             let leader = self.cluster.leader_id;
             self.data.carry_out(&mut self.cluster, leader, effect)?;
         }
+        let members = hosts(&self.cluster);
+        self.cluster.silent.retain(|host| members.contains(host));
         self.run_rotation_task();
         self.data.serve(&self.cluster)?;
         self.target.back_up(&mut self.cluster, &mut self.data)?;
@@ -169,7 +198,10 @@ impl World {
         {
             self.cluster.etcd_leader = *last;
         }
-        for host in HOSTS.into_iter().filter(|host| !voters.contains(host)) {
+        for host in hosts(&self.cluster)
+            .into_iter()
+            .filter(|host| !voters.contains(host))
+        {
             for (component, probe) in &mut self.cluster.facts.get_mut(name(host)).unwrap().probes {
                 probe.ready &= !matches!(component, Etcd | KubeApiserver);
             }
@@ -216,7 +248,7 @@ impl World {
     fn is_healthy(&self) -> bool {
         let cluster = &self.cluster;
         cluster.state.running_operations().next().is_none()
-            && data::servers(cluster) == HOSTS
+            && data::servers(cluster) == hosts(cluster)
             && self.data.is_replicated(cluster)
             && unready_hosts(cluster) == 0
     }
@@ -243,6 +275,13 @@ impl World {
     /// While the faults last, each unfinished operation is reported. Afterwards the cluster becomes healthy, unless it reports
     /// damage that no majority can repair.
     pub(super) fn finish(&mut self) -> Checked {
+        self.converge()?;
+        self.rounds(2)?;
+        self.target.check_restores()?;
+        self.target.check_range_is_whole()
+    }
+
+    fn converge(&mut self) -> Checked {
         self.settle()?;
         let problems = self.plan_cluster(&self.cluster.reports()).problems;
         for (id, record) in self.cluster.state.running_operations() {

@@ -1,12 +1,13 @@
 //! What a running cluster is restored from: a backup, or data that this host set aside earlier.
 
+use khactl_backup::Origin;
 use khactl_errors::codes;
 use khactl_model::spec::ValidSpec;
 use khactl_proto::v1;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-use super::super::{CONTEXT, VERIFY, described, require_compatible, verify};
+use super::super::{CONTEXT, VERIFY, described, require_compatible, verify, warn_of_older_etcd};
 use crate::backup::ProgressText;
 use crate::backup::etcd_data::replaced;
 use crate::backup::rebuild::Data;
@@ -23,6 +24,9 @@ pub(super) struct Input {
     pub encryption: Zeroizing<Vec<u8>>,
     /// A description for the operator, including the data's time.
     pub described: String,
+    pub origin: Origin,
+    /// The fingerprint of a backup's signer.
+    pub signer: Option<String>,
 }
 
 /// Reads and checks the source of a request. Only a temporary directory is written.
@@ -46,9 +50,12 @@ pub(super) async fn load(
     }
     let verified = verify(agent, Some(cluster), request, progress).await?;
     require_compatible(&verified, spec)?;
+    warn_of_older_etcd(&verified, spec, progress).await;
     Ok(Input {
         encryption: verified.contents.encryption()?,
         described: described(&verified),
+        origin: verified.origin,
+        signer: Some(verified.manifest.signer),
         data: verified.data,
     })
 }
@@ -88,6 +95,11 @@ async fn load_replaced(
         found.data.snapshot_revision
     );
     Ok(Input {
+        origin: Origin {
+            timeline: 0,
+            revision: found.data.snapshot_revision,
+        },
+        signer: None,
         data: found.data,
         encryption: found.encryption,
         described,

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Ancestor, Catalog};
-use crate::FullName;
+use super::Ancestor;
+use crate::{Catalog, FullName};
 
 /// How far the times of consecutive timelines may overlap, because hosts' clocks differ.
 const OVERLAP_MS: i64 = 10_000;
@@ -136,14 +136,14 @@ impl Branch {
 }
 
 /// The timelines across which a restorable range can extend.
-pub(super) type Series = Vec<u64>;
+type Series = Vec<u64>;
 
 impl Catalog {
     /// Oldest first. Revisions decide, because each restore raises the revision above all earlier ones.
     /// No timeline of `ancestors` continues the branch of a copy.
-    pub(super) fn branches(&self, ancestors: &[Ancestor]) -> Vec<Branch> {
+    pub(super) fn inferred_branches(&self, ancestors: &[Ancestor]) -> Vec<Branch> {
         let mut branches: Vec<Branch> = Vec::new();
-        for timeline in self.timelines() {
+        for timeline in self.inferred_timelines() {
             let Extent { from_ms, first, .. } = timeline.all;
             let is_recorded = ancestors.iter().any(|known| known.timeline == timeline.id);
             let continued = branches.iter_mut().rfind(|branch| {
@@ -179,9 +179,9 @@ impl Catalog {
     }
 
     /// The timelines that begin a branch and may be a copy's: see [`Timeline::is_twin`].
-    pub(super) fn twins(&self, ancestors: &[Ancestor]) -> Vec<u64> {
+    pub(in crate::catalog) fn twins(&self, ancestors: &[Ancestor]) -> Vec<u64> {
         let firsts = self
-            .branches(ancestors)
+            .inferred_branches(ancestors)
             .into_iter()
             .map(|branch| branch.timelines[0]);
         firsts
@@ -191,12 +191,15 @@ impl Catalog {
     }
 
     /// Oldest first.
-    pub(super) fn series(&self) -> Vec<Series> {
-        self.branches(&[]).iter().flat_map(Branch::series).collect()
+    pub(in crate::catalog) fn inferred_series(&self) -> Vec<Series> {
+        self.inferred_branches(&[])
+            .iter()
+            .flat_map(Branch::series)
+            .collect()
     }
 
     /// In the order in which they began.
-    fn timelines(&self) -> Vec<Timeline> {
+    fn inferred_timelines(&self) -> Vec<Timeline> {
         let mut found = BTreeMap::<u64, Timeline>::new();
         let fulls = self.fulls.iter().map(|&(full, _)| {
             let extent = Extent {

@@ -1,0 +1,117 @@
+//! Backups of a released version, and of a cluster that is upgraded from it, restore to a chosen second.
+
+use khactl_tests::{Cluster, MixedCluster, SOON, Share, Version, now_ms, until};
+
+use super::{HOSTS, lead, replace};
+
+const COPIES: &str = "/var/log/khactl/copies";
+
+#[test]
+fn backups_of_0_2_restore_to_a_chosen_second_across_the_upgrade() {
+    restore_across_the_upgrade("e2eoldbak2", Version::V0_2);
+}
+
+#[test]
+fn backups_of_0_3_restore_to_a_chosen_second_across_the_upgrade() {
+    restore_across_the_upgrade("e2eoldbak3", Version::V0_3);
+}
+
+fn restore_across_the_upgrade(name: &str, released: Version) {
+    let mixed = MixedCluster::boot(name, HOSTS, released);
+    let cluster = &mixed.cluster;
+    let share = Share::new(cluster);
+    let copies = format!("with-copies: {{directory: {COPIES}, allHosts: true}}");
+    let spec = format!(
+        "{}  security: {{encryptSecrets: true}}\n{}",
+        cluster.spec().yaml(),
+        share.spec(&copies)
+    );
+    cluster.form_from(&spec);
+    let token = cluster.create_shop();
+    lead(cluster, "cp2", HOSTS);
+    let verify = |host: &str, source: &str| {
+        cluster.sh(
+            host,
+            &format!("khactl backup verify {}", share.reading(source)),
+        );
+    };
+    let mut seconds = vec![write(cluster, 1)];
+    assert_eq!(share.files("lineage").len(), 0);
+
+    cluster.step("the new version takes over, and sends copies to hosts that keep no lineage");
+    let began_ms = newest_range_start(cluster);
+    replace(&mixed, "cp1", Version::Current);
+    lead(cluster, "cp1", HOSTS);
+    seconds.push(write(cluster, 2));
+    rotate(cluster, "cp1");
+    seconds.push(write(cluster, 3));
+    assert_eq!(newest_range_start(cluster), began_ms, "the range is split");
+    assert!(share.files("lineage").len() > 1);
+    for code in ["KHA3250", "KHA3285"] {
+        assert_eq!(cluster.problem(code), None);
+    }
+    verify("cp2", &share.target());
+    verify("cp2", COPIES);
+
+    cluster.step("the released version takes the backups again, and changes keys without a record");
+    lead(cluster, "cp2", HOSTS);
+    rotate(cluster, "cp2");
+    seconds.push(write(cluster, 4));
+    lead(cluster, "cp1", HOSTS);
+    seconds.push(write(cluster, 5));
+    cluster.sh("cp1", "khactl backup create");
+    let listings = cluster.khactl_json("cp1", &["backup", "list"]);
+    for listing in listings.as_array().expect("a list") {
+        assert_eq!(listing["histories"], serde_json::json!([]), "{listing}");
+    }
+    if released == Version::V0_3 {
+        assert_eq!(cluster.await_single_range("cp1"), began_ms);
+    }
+
+    // The last one comes from cp2's copy, which has no records.
+    mixed.install("cp2", Version::Current);
+    cluster.sh(
+        "cp2",
+        &format!("cp -a {COPIES} {COPIES}-kept; rm -rf {COPIES}-kept/*/lineage"),
+    );
+    let kept = format!("{COPIES}-kept");
+    for (count, source) in [(1, &share.target()), (2, &share.target()), (4, &kept)] {
+        let at = &seconds[count - 1];
+        cluster.step(&format!("a clean host restores {source} to {at}"));
+        cluster.lose_all_hosts("cp2");
+        let restore = format!(
+            "khactl backup restore {} --to-time {at} --yes",
+            share.reading(source)
+        );
+        cluster.sh("cp2", &restore);
+        let expected: Vec<_> = (1..=count)
+            .map(|number| format!("write-{number}"))
+            .collect();
+        assert_eq!(cluster.config_maps("write-"), expected);
+        cluster.assert_shop(&token);
+    }
+}
+
+/// Creates a ConfigMap, and returns a whole second at which it is the newest, once every target can restore that.
+fn write(cluster: &Cluster, number: u32) -> jiff::Timestamp {
+    cluster.await_restorable("cp1", now_ms());
+    cluster.put(&format!("write-{number}"));
+    let second = now_ms() / 1000 + 2;
+    cluster.await_restorable("cp1", second * 1000);
+    jiff::Timestamp::from_second(second).expect("a time")
+}
+
+fn rotate(cluster: &Cluster, host: &str) {
+    cluster.sh(host, "khactl certs rotate-ca sealing-key lease-key");
+}
+
+/// Waits until that range has segments: a new full backup is a range of its own at first.
+fn newest_range_start(cluster: &Cluster) -> i64 {
+    until("segments follow the newest full backup", SOON, || {
+        let listing = cluster.khactl_json("cp1", &["backup", "list"])[0].take();
+        let range = listing["ranges"].as_array()?.last()?;
+        range["from_ms"]
+            .as_i64()
+            .filter(|_| range["from_ms"] != range["to_ms"])
+    })
+}
