@@ -89,25 +89,34 @@ impl Catalog {
         all
     }
 
-    /// One group for each recorded branch. A timeline without a record joins the one that it seems to continue, or the first branch
-    /// if it seems to precede that.
+    /// One group for each recorded branch. A timeline without a record joins the one that it seems to continue, the first branch
+    /// if it seems to precede that, or the branch that has timelines both before and after it.
     fn groups(&self) -> Vec<Series> {
         let (branches, mut all) = (self.branches(), Vec::<Series>::new());
-        for inferred in self.inferred_series() {
-            let first_recorded = inferred.iter().find_map(|id| branches.get(id));
-            let mut branch = first_recorded.filter(|b| b.cause == Cause::Start);
-            let mut index = None;
-            for timeline in inferred {
-                branch = branches.get(&timeline).or(branch);
-                if let Some(branch) = branch {
-                    index = all.iter().position(|series| series.is(branch.id()));
+        for of_one_branch in self.inferred_series() {
+            let start = all.len();
+            for inferred in of_one_branch {
+                let first_recorded = inferred.iter().find_map(|id| branches.get(id));
+                let mut branch = first_recorded.filter(|b| b.cause == Cause::Start);
+                let mut index = None;
+                for timeline in inferred {
+                    branch = branches.get(&timeline).or(branch);
+                    if let Some(branch) = branch {
+                        index = all.iter().position(|series| series.is(branch.id()));
+                    }
+                    let at = *index.get_or_insert_with(|| {
+                        all.push(Series::default());
+                        all.len() - 1
+                    });
+                    // Left as groups of their own, the timelines in between would count as newer than this one.
+                    if at >= start && all[at + 1..].iter().all(|s| s.branch.is_none()) {
+                        for between in all.split_off(at + 1) {
+                            all[at].timelines.extend(between.timelines);
+                        }
+                    }
+                    all[at].branch = all[at].branch.or(branch.copied());
+                    all[at].timelines.push(timeline);
                 }
-                let at = *index.get_or_insert_with(|| {
-                    all.push(Series::default());
-                    all.len() - 1
-                });
-                all[at].branch = all[at].branch.or(branch.copied());
-                all[at].timelines.push(timeline);
             }
         }
         all

@@ -271,6 +271,43 @@ async fn a_recovery_in_place_continues_its_parent_only_up_to_the_fork() {
 }
 
 #[tokio::test]
+async fn a_timeline_of_0_2_between_two_recorded_ones_is_not_the_newest() {
+    let site = Site::new();
+    site.full(&[FIRST], 10, 100).await;
+    let unrecorded = FullName {
+        created_at_ms: 110_000,
+        timeline: 0x5,
+        revision_from: 20,
+        revision: 20,
+    };
+    put(&site.target, &unrecorded.path(CLUSTER), b"archive")
+        .await
+        .unwrap();
+    let rotated = Record {
+        timeline: 0x3,
+        ..FIRST
+    };
+    // 0.2.0 also began the timeline that was recorded later, so inference does not join it to the one before.
+    let begun = FullName {
+        created_at_ms: 115_000,
+        timeline: rotated.timeline,
+        revision_from: 25,
+        revision: 25,
+    };
+    put(&site.target, &begun.path(CLUSTER), b"archive")
+        .await
+        .unwrap();
+    let newest = site.full(&[FIRST, rotated], 30, 120).await;
+    site.segment(&[FIRST, rotated], (30, 40), 120).await;
+    let catalog = site.listed().await;
+    assert_eq!(site.restore(&catalog).await.unwrap(), (newest, 40));
+    let between = catalog.choose(Point::Time(110_000)).unwrap();
+    assert_eq!(between.full, unrecorded);
+    let rest = crate::catalog::without(&catalog, &pruned(&catalog, &[FIRST, rotated]));
+    assert_eq!(site.restore(&rest).await.unwrap(), (newest, 40));
+}
+
+#[tokio::test]
 async fn a_missing_damaged_or_foreign_record_is_rebuilt_and_never_mixes_a_restore() {
     for fault in [
         "missing",
@@ -286,7 +323,7 @@ async fn a_missing_damaged_or_foreign_record_is_rebuilt_and_never_mixes_a_restor
         match fault {
             "damaged" => {
                 site.write(entry, &entry.sign(CLUSTER, &signer())[..200])
-                    .await
+                    .await;
             }
             "other cluster" => site.write(entry, &entry.sign("c2", &signer())).await,
             "same branch" => forged.branch = FIRST.branch,

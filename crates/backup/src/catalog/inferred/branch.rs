@@ -190,11 +190,11 @@ impl Catalog {
             .collect()
     }
 
-    /// Oldest first.
-    pub(in crate::catalog) fn inferred_series(&self) -> Vec<Series> {
+    /// The series of each branch, oldest first.
+    pub(in crate::catalog) fn inferred_series(&self) -> Vec<Vec<Series>> {
         self.inferred_branches(&[])
             .iter()
-            .flat_map(Branch::series)
+            .map(Branch::series)
             .collect()
     }
 
