@@ -22,10 +22,12 @@ fn restore_across_the_upgrade(name: &str, released: Version) {
     let cluster = &mixed.cluster;
     let share = Share::new(cluster);
     let copies = format!("with-copies: {{directory: {COPIES}, allHosts: true}}");
+    // 0.2.0 counts every full backup, and one rotation takes several. With the default count it would prune the first seconds.
+    let backup = share.spec(&copies);
     let spec = format!(
         "{}  security: {{encryptSecrets: true}}\n{}",
         cluster.spec().yaml(),
-        share.spec(&copies)
+        backup.replace("backup: {", "backup: {retention: {count: 50}, ")
     );
     cluster.form_from(&spec);
     let token = cluster.create_shop();
