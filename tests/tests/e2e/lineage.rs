@@ -1,8 +1,10 @@
 //! The restorable range through key changes, restarts and a recovery that discards writes.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::path::PathBuf;
 
-use khactl_tests::{Cluster, LONG, SOON, Share, SmallDisk, now_ms, until};
+use khactl_tests::{Cluster, SOON, Share, SmallDisk, now_ms, until};
 use serde_json::Value;
 
 #[test]
@@ -20,11 +22,7 @@ fn a_range_stays_whole_while_etcd_has_the_changes_and_a_gap_is_reported() {
         "cp1",
         "khactl certs rotate-ca sealing-key lease-key --yes; khactl backup create",
     );
-    cluster.kill_agent("cp1");
-    for file in share.files("segments").difference(&shipped) {
-        fs::remove_file(file).expect("a segment");
-    }
-    cluster.sh("cp1", "rm -rf /var/lib/khactl/backup-spool");
+    kill_agent_and_lose_segments(&cluster, &share, &shipped);
     cluster.start_agent("cp1");
     cluster.await_restorable("cp1", now_ms());
     assert_eq!(cluster.await_single_range("cp1"), began_ms);
@@ -36,29 +34,32 @@ fn a_range_stays_whole_while_etcd_has_the_changes_and_a_gap_is_reported() {
         |file| fs::read_to_string(file).is_ok_and(|text| text.starts_with("khactl-lineage 1"));
     fs::remove_file(records.first().expect("a record")).expect("it exists");
     fs::write(records.last().expect("a record"), "damaged").expect("it exists");
-    cluster.sh("cp1", "khactl backup create");
+    let shipped = share.files("segments");
+    cluster.sh(
+        "cp1",
+        "etcdctl put /unshipped 1; etcdctl put /unshipped 2; khactl backup create",
+    );
     until("both are replaced", SOON, || {
         records.iter().all(signed).then_some(())
     });
 
-    cluster.step("etcd is compacted while the agent is down");
-    cluster.kill_agent("cp1");
+    cluster.step("etcd is compacted while the agent is down, and no segment has reached that backup");
+    kill_agent_and_lose_segments(&cluster, &share, &shipped);
     cluster.sh(
         "cp1",
         "etcdctl put /lost 1; etcdctl put /lost 2
          etcdctl compact $(etcdctl put /lost 3 -w fields | awk '/Revision/ {print $3}')",
     );
     cluster.start_agent("cp1");
-    until("the gap has an event", SOON, || {
-        gap_events(&cluster)
-            .contains("target share have a gap after revision")
-            .then_some(())
-    });
-    until("a new range follows the gap", LONG, || {
+    until("the backup lies between two gaps", SOON, || {
         let listing = listing(&cluster);
-        (listing["gaps"].as_array()?.len() == 1 && listing["ranges"].as_array()?.len() == 2)
+        (listing["gaps"].as_array()?.len() == 2 && listing["ranges"].as_array()?.len() == 3)
             .then_some(())
     });
+    let events = gap_events(&cluster);
+    for text in ["target share have a gap after", "etcd has compacted"] {
+        assert_eq!(events.matches(text).count(), 2, "{events}");
+    }
     assert!(cluster.sh("cp1", "khactl backup list").contains("\nGAP "));
 }
 
@@ -142,6 +143,15 @@ fn long_a_restore_after_a_recovery_in_place_has_no_discarded_write() {
         printed.contains(": restore on a clean host") && !printed.contains("foreign"),
         "{printed}"
     );
+}
+
+/// Leaves the target as if the agent had died when it had `shipped` these segments.
+fn kill_agent_and_lose_segments(cluster: &Cluster, share: &Share, shipped: &BTreeSet<PathBuf>) {
+    cluster.kill_agent("cp1");
+    for file in share.files("segments").difference(shipped) {
+        fs::remove_file(file).expect("a segment");
+    }
+    cluster.sh("cp1", "rm -rf /var/lib/khactl/backup-spool");
 }
 
 fn listing(cluster: &Cluster) -> Value {

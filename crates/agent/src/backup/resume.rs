@@ -39,10 +39,9 @@ pub(super) async fn after(
             let has_answered = listed.is_some();
             let mut catalog = listed.unwrap_or_default();
             catalog.segments.extend(queued);
-            let tail = catalog.tail(ancestry);
-            if let Some(tail) = tail.filter(|tail| tail.has_segments && tail.revision < compacted) {
+            for end in catalog.compacted_ends(ancestry, compacted) {
                 let cause = "etcd has compacted the changes before they were backed up";
-                report_gap(member, &target.id, tail.revision, cause);
+                report_gap(member, &target.id, end, cause);
             }
             (
                 catalog.resume_after(ancestry, compacted, current),

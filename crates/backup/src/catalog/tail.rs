@@ -16,8 +16,6 @@ pub struct Tail {
     pub full: FullName,
     /// The highest revision that segments reach without a hole; `full.revision_from` if there are none.
     pub revision: i64,
-    /// Whether any segment follows the full backup.
-    pub has_segments: bool,
     /// Whether segments exist beyond a hole.
     pub gap: bool,
 }
@@ -88,7 +86,6 @@ impl Catalog {
         Some(Tail {
             full,
             revision,
-            has_segments: run.is_some() || gap,
             gap,
         })
     }
@@ -105,6 +102,16 @@ impl Catalog {
         let ends = ends.chain(alone.map(|(full, _)| full.revision_from));
         let available = compacted.max(newest - REFILL_REVISIONS_MAX)..=current;
         ends.filter(|end| available.contains(end)).min()
+    }
+
+    /// The revisions after which continuous backup cannot resume, because etcd has `compacted` the next changes. There are two if
+    /// the segments did not reach the newest full backup.
+    pub fn compacted_ends(&self, ancestry: &Ancestry, compacted: i64) -> BTreeSet<i64> {
+        let last_run = self.runs(&self.current_series(ancestry)).pop();
+        let ends = last_run.zip(self.tail(ancestry)).into_iter();
+        ends.flat_map(|(run, tail)| [run.last, tail.revision])
+            .filter(|end| *end < compacted)
+            .collect()
     }
 
     /// The revisions after which segments are missing although later ones exist, lowest first. Only those after the `counted`

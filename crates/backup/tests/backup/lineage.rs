@@ -524,4 +524,6 @@ async fn continuous_backup_resumes_at_the_first_hole_that_etcd_can_fill() {
     let resumed =
         [0, 21, 24, 27].map(|compacted| catalog.resume_after(&past(&records), compacted, 30));
     assert_eq!(resumed, [Some(20), Some(23), Some(26), None]);
+    let lost = [20, 21, 27].map(|compacted| catalog.compacted_ends(&past(&records), compacted));
+    assert_eq!(lost, [[].into(), [20].into(), [20, 26].into()]);
 }
