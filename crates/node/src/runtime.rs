@@ -1,6 +1,7 @@
 //! Reconciles containerd, the kubelet and the network with the stored state, and fills the report.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -440,9 +441,14 @@ impl Runtime {
         inputs: &str,
     ) -> ProcessSpec<ProcessName> {
         let config = &self.node.config;
+        let inherited = std::env::var("PATH").unwrap_or_default();
         let mut env = vec![(
             "PATH".to_owned(),
-            format!("{}:{SEARCH_PATH}", config.data("bin").display()),
+            format!(
+                "{}:{}",
+                config.data("bin").display(),
+                search_path(&inherited)
+            ),
         )];
         if name == ProcessName::Containerd {
             for key in ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"] {
@@ -518,6 +524,19 @@ fn runs_with_other_keys(
     pem: &str,
 ) -> bool {
     running && given.is_none_or(|given| given.0 != ca || given.1 != pem)
+}
+
+/// The standard directories, and the one in which khanode's own `PATH` has iptables: preflight accepts it there, and portmap runs it.
+/// The rest of `inherited` is left out, because a different value restarts containerd and the kubelet.
+fn search_path(inherited: &str) -> String {
+    inherited
+        .split(':')
+        .find(|directory| Path::new(directory).join("iptables").is_file())
+        .filter(|directory| !SEARCH_PATH.split(':').any(|known| known == *directory))
+        .map_or_else(
+            || SEARCH_PATH.to_owned(),
+            |directory| format!("{SEARCH_PATH}:{directory}"),
+        )
 }
 
 fn restart_delay(quick_exits: u32) -> Duration {
