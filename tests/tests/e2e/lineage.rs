@@ -29,7 +29,13 @@ fn a_range_stays_whole_while_etcd_has_the_changes_and_a_gap_is_reported() {
     assert_eq!(gap_events(&cluster), "");
 
     cluster.step("the target loses one record, and another is damaged");
-    let records = share.files("lineage");
+    // A timeline that lasted only for a step of the rotation may be unknown to the cluster.
+    let (mut records, fulls) = (share.files("lineage"), format!("{:?}", share.files("full")));
+    records.retain(|record| {
+        let name = record.file_name().expect("a file").to_string_lossy();
+        fulls.contains(&name[..16])
+    });
+    assert!(records.len() >= 2, "{records:?}");
     let signed =
         |file| fs::read_to_string(file).is_ok_and(|text| text.starts_with("khactl-lineage 1"));
     fs::remove_file(records.first().expect("a record")).expect("it exists");
@@ -43,7 +49,8 @@ fn a_range_stays_whole_while_etcd_has_the_changes_and_a_gap_is_reported() {
         records.iter().all(signed).then_some(())
     });
 
-    cluster.step("etcd is compacted while the agent is down, and no segment has reached that backup");
+    cluster
+        .step("etcd is compacted while the agent is down, and no segment has reached that backup");
     kill_agent_and_lose_segments(&cluster, &share, &shipped);
     cluster.sh(
         "cp1",

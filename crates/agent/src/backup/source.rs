@@ -131,14 +131,13 @@ async fn verify_target(
     let (ancestry, scratch) = (&wanted.ancestry, work.path(DOWNLOAD));
     let is_own = wanted.history.is_none() && !ancestry.is_empty();
     note.send_replace("checking the lineage".to_owned());
-    let scratch = Some(&*scratch).filter(|_| !is_own);
     let checked = all
         .check_lineage(
             target,
             &cluster_id,
             (&wanted.keys, &[]),
             &ancestry.records,
-            scratch,
+            Some(&scratch),
         )
         .await;
     let catalog = if is_own {

@@ -125,16 +125,18 @@ impl Catalog {
             let listed: Vec<_> = self.records().filter(|r| r.timeline == timeline).collect();
             let segments = self.samples(timeline);
             let mut repeated = in_segments(target, cluster_id, keys, &segments).await;
-            if let Some(scratch) = scratch.filter(|_| repeated.is_none() && listed.len() != 1) {
-                let fulls = self.fulls.iter().map(|(full, _)| *full);
-                // 0.2.0 marks no kind, and repeats no record.
-                let marked =
-                    fulls.filter(|full| full.timeline == timeline && full.kind().is_some());
-                if let Some(full) = marked.max() {
-                    repeated = in_archive(target, cluster_id, keys, full, scratch).await;
-                }
+            let fulls = self.fulls.iter().map(|(full, _)| *full);
+            // 0.2.0 marks no kind, and repeats no record.
+            let marked = fulls
+                .filter(|full| full.timeline == timeline && full.kind().is_some())
+                .max();
+            if let Some((scratch, full)) = scratch.zip(marked)
+                && repeated.is_none()
+                && listed.len() != 1
+            {
+                repeated = in_archive(target, cluster_id, keys, full, scratch).await;
             }
-            let was_read = repeated.is_some() || segments.is_empty();
+            let was_read = repeated.is_some() || (segments.is_empty() && marked.is_none());
             let repeated = repeated.unwrap_or_default();
             match repeated.iter().find(|record| record.timeline == timeline) {
                 Some(own) if listed == [*own] => {}

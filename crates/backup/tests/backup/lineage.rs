@@ -498,6 +498,20 @@ async fn a_record_that_no_backup_confirms_prunes_nothing() {
     assert_eq!(pruned(&catalog, &[FIRST]).len(), 1);
     let certain = catalog.without_unconfirmed(&past(&[FIRST]), &checked);
     assert_eq!(pruned(&certain, &[FIRST]), [""; 0]);
+
+    // Without the record, the timeline looks like that of a key change.
+    let mut catalog = site.listed().await;
+    catalog.lineage.clear();
+    let checked = catalog
+        .check_lineage(
+            &site.target,
+            CLUSTER,
+            (&Keys::default(), &[]),
+            &[FIRST],
+            None,
+        )
+        .await;
+    assert_eq!(checked.unconfirmed, [7].into());
 }
 
 #[tokio::test]
