@@ -50,6 +50,9 @@ pub struct Facts {
     /// etcd has not answered a read from its own database for longer than any defragmentation takes.
     #[serde(default)]
     pub etcd_stalled: bool,
+    /// etcd has an alarm, and rejects writes.
+    #[serde(default)]
+    pub etcd_alarm: bool,
     /// The last defragmentation in which this host has done its part.
     #[serde(default)]
     pub defragmented: Option<Defragmented>,

@@ -107,6 +107,11 @@ impl Observer {
             etcd_stalled: processes
                 .get(&ComponentName::Etcd)
                 .is_some_and(|etcd| inputs.etcd.stalled == Some(etcd.pid)),
+            etcd_alarm: inputs
+                .etcd
+                .health
+                .as_ref()
+                .is_some_and(|health| !health.alarms.is_empty()),
             defragmented: inputs.etcd.defragmented.clone(),
             etcd_members: None,
             etcd_version: self.etcd_version(agent, inputs).await,

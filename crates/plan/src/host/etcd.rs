@@ -80,13 +80,19 @@ impl Component for Etcd {
     }
 }
 
-/// An API server that restarts in the same turn stops first. Its clients then move to other hosts instead of waiting for etcd.
+/// A drain moves only new connections. An API server that stops gracefully also finishes the requests on the open ones and sends
+/// their clients elsewhere, so it stops before its etcd member does. It starts again once etcd is ready.
+///
+/// Unless it restarts anyway, it keeps running if no other one serves, and under an alarm, with which it might not start again.
 fn stop_api_server_first(cx: &Cx<'_>, plan: &mut Plan) {
     let (etcd, server) = (ComponentName::Etcd, ComponentName::KubeApiserver);
-    let together = [etcd, server]
-        .into_iter()
-        .all(|name| cx.runs(name) && cx.state.is_restarting(cx.host.id, name));
-    if together && matches!(plan.effects.first(), Some(Effect::EnsureProcess(_))) {
+    let spares_clients = cx.state.host_in_turn() == Some(cx.host.id)
+        && cx.probe(server).is_some_and(|probe| probe.ready)
+        && process::another_api_server_is_healthy(cx)
+        && !cx.facts.etcd_alarm;
+    let restarts = cx.runs(etcd) && matches!(plan.effects.first(), Some(Effect::EnsureProcess(_)));
+    if restarts && cx.runs(server) && (spares_clients || cx.state.is_restarting(cx.host.id, server))
+    {
         let grace_ms = process::GRACE_MS;
         plan.effects.insert(
             0,

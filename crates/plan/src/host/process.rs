@@ -239,8 +239,13 @@ fn runs_apiserver(host: &Host) -> bool {
 fn is_alone(cx: &Cx<'_>) -> bool {
     let mut hosts = cx.state.hosts.values();
     let others = hosts.any(|host| runs_apiserver(host) && host.id != cx.host.id);
+    others && !another_api_server_is_healthy(cx)
+}
+
+/// According to this host's balancer.
+pub(super) fn another_api_server_is_healthy(cx: &Cx<'_>) -> bool {
     let mut backends = cx.facts.vip.iter().flat_map(|vip| &vip.backends);
-    others && !backends.any(|(host, healthy)| *healthy && *host != cx.host.name)
+    backends.any(|(host, healthy)| *healthy && *host != cx.host.name)
 }
 
 fn delay_hung_restart(until_ms: u64, why: &str) -> Plan {

@@ -191,6 +191,24 @@ pub(super) fn worked_ms(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host
     up_ms.min(turn_ms).min(u64::try_from(step_ms).unwrap_or(0))
 }
 
+/// Whether restarting these components moves etcd's leadership or the VIP. Requests in flight can fail at each move, so such a host
+/// goes last, and the role moves only once.
+pub(super) fn moves_a_role(
+    cx: &ClusterCx<'_>,
+    host: &Host,
+    components: impl IntoIterator<Item = ComponentName>,
+) -> bool {
+    components.into_iter().any(|name| match name {
+        ComponentName::Etcd => cx.etcd_health(host).is_some_and(|health| health.is_leader),
+        ComponentName::Khavip => {
+            cx.report(host.id)
+                .and_then(|report| report.vip.as_ref()?.holder)
+                == Some(host.id)
+        }
+        _ => false,
+    })
+}
+
 /// Why the running operation of this kind must not take another host out of service.
 pub(super) fn other_change(cx: &ClusterCx<'_>, kind: OperationKind) -> Option<String> {
     conflicts::blocker(cx.state, Wanted::NextTurn, Some(kind)).or_else(|| imminent_restart(cx))

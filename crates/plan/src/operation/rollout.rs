@@ -142,10 +142,13 @@ impl Rolling for Turn {
 
 fn drain_next(cx: &ClusterCx<'_>) -> Step {
     // Update failing hosts first, because the others wait for them.
-    let Some(next) = pending_hosts(cx)
-        .into_iter()
-        .min_by_key(|host| failing(cx, host).is_empty())
-    else {
+    let Some(next) = pending_hosts(cx).into_iter().min_by_key(|host| {
+        let restarted = changed(cx, host).unwrap_or_default();
+        (
+            failing(cx, host).is_empty(),
+            rolling::moves_a_role(cx, host, restarted),
+        )
+    }) else {
         return Step::Passed;
     };
     let conflict = conflicts::blocker(cx.state, Wanted::Operation(OperationKind::Rollout), None)

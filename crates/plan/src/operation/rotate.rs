@@ -11,7 +11,7 @@ use khactl_model::state::{self, DISCARD, DRAIN, DROP, Key, Operation, RESTART, S
 
 use super::health::unready;
 use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction};
-use super::turns::{Gate, Turns, etcd_leader_last, is_outdated};
+use super::turns::{Gate, Turns, is_outdated};
 use super::{Run, StepDef, TURN, Table, advance, halt};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
@@ -194,7 +194,7 @@ fn await_task(phase: &Phase<'_>) -> Step {
 }
 
 fn drain_next(cx: &ClusterCx<'_>, phase: &Phase<'_>) -> Step {
-    let (mut due, components) = (etcd_leader_last(cx), phase.components());
+    let (mut due, components) = (cx.staying(), phase.components());
     due.retain(|host| {
         let mut steps = phase.journal.iter();
         !steps.any(|step| step.name == RESTART && step.text == host.name)

@@ -34,13 +34,6 @@ pub(super) struct Turns<'a> {
     pub policy: Policy,
 }
 
-/// The hosts that are not being removed, with etcd's leader last, so that its leadership moves only once.
-pub(super) fn etcd_leader_last<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
-    let mut hosts = cx.staying();
-    hosts.sort_by_key(|host| cx.etcd_health(host).is_some_and(|health| health.is_leader));
-    hosts
-}
-
 /// Whether a component has yet to restart, even if the journal shows its turn. A host restarts components only during its turn,
 /// which may have ended while its agent was down or while another component was failing.
 pub(super) fn is_outdated(cx: &ClusterCx<'_>, host: &Host, component: ComponentName) -> bool {
@@ -70,6 +63,7 @@ impl Turns<'_> {
                 (
                     cx.report(host.id).is_none(),
                     of(host).into_iter().all(is_ready),
+                    rolling::moves_a_role(cx, host, of(host)),
                 )
             });
         let Some(host) = next else {
@@ -165,8 +159,14 @@ impl Rolling for Turns<'_> {
             .then(|| Step::Wait(format!("{} restarts its components", host.name), None))
     }
 
-    fn verifies(&self, _: &ClusterCx<'_>, component: &ComponentReport) -> bool {
-        self.record.restarts().any(|name| name == component.name)
+    /// Includes an API server that has stopped for its etcd member's restart.
+    fn verifies(&self, cx: &ClusterCx<'_>, component: &ComponentReport) -> bool {
+        let restarts = |wanted| self.record.restarts().any(|name| name == wanted);
+        let host_id = self.record.cursor.filter(|_| restarts(ComponentName::Etcd));
+        let etcd = host_id.and_then(|id| cx.component(id, ComponentName::Etcd));
+        restarts(component.name)
+            || (component.name == ComponentName::KubeApiserver
+                && etcd.is_some_and(|etcd| component.ran_ms <= etcd.ran_ms))
     }
 
     fn work(&self) -> String {

@@ -12,7 +12,7 @@ use khactl_model::state::{Host, Operation, RESTART, Stage, Upgrade};
 
 use super::health::{failure, is_crash_looping, is_healthy, unready};
 use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction, Rolling};
-use super::turns::{Gate, Turns, etcd_leader_last, is_outdated};
+use super::turns::{Gate, Turns, is_outdated};
 use super::{Run, StepDef, TURN, Table, advance, halt};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
@@ -183,7 +183,7 @@ fn begin_turn(
     (group, components): Group,
     chosen: &dyn Fn(&Host) -> bool,
 ) -> Step {
-    let mut due = etcd_leader_last(cx);
+    let mut due = cx.staying();
     due.retain(|host| is_due(cx, turns, upgrade, host, components[0]) && chosen(host));
     turns.begin(cx, Some(group), components, due)
 }

@@ -3,6 +3,7 @@
 use khactl_model::command::{Command, OperationKind, StepState};
 use khactl_model::component::ComponentName::{Etcd, Khavip, KubeApiserver, KubeScheduler};
 use khactl_model::state::{EtcdStage, OperationState, Role};
+use khactl_plan::effect::Effect;
 use khactl_plan::operation::{
     RestartVerdict, VANISHED_MS, abort, begin_restart, check_restart, waiting,
 };
@@ -86,6 +87,63 @@ fn a_host_is_drained_before_its_api_server_restarts_and_no_other_is_touched() {
 }
 
 #[test]
+fn an_api_server_stops_before_its_etcd_and_is_back_before_the_next_turn() {
+    let mut cluster = at_level_1(3);
+    cluster.propose(begin_restart(Etcd, ""));
+    // etcd's leader is last.
+    for id in [2, 3, 1] {
+        cluster.run_until(|cluster| cluster.state.is_restarting(id, Etcd));
+        assert!(
+            ["cp1", "cp2", "cp3"]
+                .iter()
+                .all(|host| cluster.runs(host, KubeApiserver))
+        );
+        let effects = cluster.plan(&format!("cp{id}")).effects;
+        let order: Vec<_> = effects.iter().filter_map(Effect::process).collect();
+        assert_eq!(order, [KubeApiserver, Etcd]);
+    }
+    finish(&mut cluster);
+    assert_eq!(cluster.starts.into_values().collect::<Vec<_>>(), [1; 6]);
+}
+
+#[test]
+fn a_restart_of_etcd_ends_at_an_api_server_that_does_not_start_again() {
+    let mut cluster = at_level_1(3);
+    cluster.propose(begin_restart(Etcd, ""));
+    cluster.run_until(|cluster| cluster.starts.len() == 2);
+    cluster.exit("cp2", KubeApiserver, 3);
+    finish(&mut cluster);
+    assert_eq!(
+        journal(&cluster),
+        [(OperationKind::Restart, OperationState::Failed)]
+    );
+    assert!(cluster.starts.keys().all(|(host, _)| host == "cp2"));
+}
+
+#[test]
+fn the_only_api_server_and_one_under_an_alarm_outlive_their_etcd() {
+    for (hosts, alarm) in [(1, false), (3, true)] {
+        let mut cluster = at_level_1(hosts);
+        cluster.facts.get_mut("cp1").unwrap().etcd_alarm = alarm;
+        cluster.propose(begin_restart(Etcd, "cp1"));
+        finish(&mut cluster);
+        assert_eq!(
+            Vec::from_iter(cluster.starts),
+            [(("cp1".to_owned(), Etcd), 1)]
+        );
+    }
+}
+
+#[test]
+fn khavip_restarts_last_on_the_holder() {
+    let mut cluster = at_level_1(3);
+    cluster.propose(begin_restart(Khavip, ""));
+    for id in [2, 3, 1] {
+        cluster.run_until(|cluster| cluster.state.is_restarting(id, Khavip));
+    }
+}
+
+#[test]
 fn a_restart_waits_while_a_host_is_lost_and_fails_at_a_crash_loop() {
     let mut cluster = at_level_1(3);
     cluster.propose(begin_restart(Etcd, ""));
@@ -98,13 +156,13 @@ fn a_restart_waits_while_a_host_is_lost_and_fails_at_a_crash_loop() {
     assert!(cluster.as_leader(waiting)[&1].contains("would lose quorum"));
     cluster.silent.clear();
     cluster.run_until(|cluster| !cluster.starts.is_empty());
-    cluster.exit("cp1", Etcd, 2);
+    cluster.exit("cp2", Etcd, 2);
     finish(&mut cluster);
     assert_eq!(
         journal(&cluster),
         [(OperationKind::Restart, OperationState::Failed)]
     );
-    assert!(cluster.starts.keys().all(|(host, _)| host == "cp1"));
+    assert!(cluster.starts.keys().all(|(host, _)| host == "cp2"));
 }
 
 #[test]
@@ -121,7 +179,7 @@ fn a_restart_and_a_rollout_never_have_two_hosts_in_turn() {
         assert!(restarting.is_none() || state.arguments.in_turn().is_none());
         state.running_operations().next().is_none()
     });
-    assert_eq!(cluster.starts.values().sum::<u32>(), 6);
+    assert_eq!(cluster.starts.values().sum::<u32>(), 9);
 }
 
 #[test]
