@@ -28,6 +28,7 @@ use crate::reconcile::{takeover, vip_loop};
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
+use crate::state::reports;
 use crate::state::views::HostView;
 use crate::time;
 
@@ -65,6 +66,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
         spec: CurrentSpec::default(),
         jitter,
         rotated_ms: 0,
+        started_ms: time::boot_ms(),
     };
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("host loop", async move {
@@ -96,6 +98,7 @@ struct HostLoop {
     spec: CurrentSpec,
     jitter: u64,
     rotated_ms: u64,
+    started_ms: u64,
 }
 
 impl HostLoop {
@@ -311,7 +314,10 @@ impl HostLoop {
     /// Publishes the view locally and sends the report to the leader.
     async fn publish_and_report(&self, view: &HostView) {
         self.publish(view.clone());
-        if let Some(report) = view.report.clone() {
+        let running_ms = time::boot_ms() - self.started_ms;
+        if let Some(report) = view.report.clone()
+            && !reports::is_premature(&report, running_ms)
+        {
             self.report_to_leader(report).await;
         }
     }

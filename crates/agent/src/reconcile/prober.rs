@@ -239,7 +239,10 @@ async fn probe_process(target: &Target, served: bool, publish: impl Fn(ProbeFact
     // The probes that are not in flight.
     let mut idle: BTreeMap<ProbeKind, PreparedProbe> = BTreeMap::new();
     let mut in_flight: FuturesUnordered<BoxFuture<'static, ProbeOutcome>> = FuturesUnordered::new();
-    publish(probing.fact());
+    // A new CA or new settings say nothing about the process, so its last result holds until the next one.
+    if !served {
+        publish(probing.fact());
+    }
     loop {
         let now_ms = time::boot_ms();
         let next = probing.next();

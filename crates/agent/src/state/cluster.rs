@@ -28,8 +28,9 @@ use khactl_pki::SealingKey;
 
 /// How long a change may wait for a leader.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long other calls to the leader wait for an election. Without a quorum, their refusal is delayed by this much.
-const ELECTION_WAIT: Duration = Duration::from_secs(2);
+/// For how many election timeouts other calls to the leader wait. An election takes the lost leader's lease and one timeout, and a
+/// split vote up to two more. Without a quorum, a refusal is delayed by this much.
+const ELECTION_WAIT_TIMEOUTS: u64 = 5;
 
 /// Reads and changes the replicated state, and connects to the other agents.
 #[derive(Debug)]
@@ -262,6 +263,7 @@ impl Cluster {
         F: Future<Output = Result<T, AgentError>>,
     {
         let leader = || self.raft.leader().map(|peer| peer.id);
+        let wait = Duration::from_millis(self.record.raft.election_max_ms * ELECTION_WAIT_TIMEOUTS);
         let began = khactl_sys::clock::boottime();
         let elapsed = || khactl_sys::clock::boottime().saturating_sub(began);
         loop {
@@ -272,7 +274,8 @@ impl Cluster {
             };
             // A call to a lost leader can use up the whole wait. Its successor is still asked.
             let replaced = leader().is_some_and(|id| Some(id) != asked);
-            if !awaits_election(&error, if replaced { asked_at } else { elapsed() }) {
+            let waited = if replaced { asked_at } else { elapsed() };
+            if waited >= wait || !awaits_election(&error) {
                 return Err(error);
             }
             time::pause(Duration::from_millis(50)).await;
@@ -322,10 +325,14 @@ impl Cluster {
     }
 }
 
-/// Whether to ask again. A leader's own answer is final, including that it has no quorum.
-fn awaits_election(error: &AgentError, waited: Duration) -> bool {
-    waited < ELECTION_WAIT
-        && (error.code == codes::LEADER_NOT_FOUND || error.code == codes::PEER_CALL_FAILED)
+/// Whether another leader may answer differently. One that has lost its quorum may not know yet that it was replaced.
+fn awaits_election(error: &AgentError) -> bool {
+    [
+        codes::LEADER_NOT_FOUND,
+        codes::PEER_CALL_FAILED,
+        codes::NO_QUORUM,
+    ]
+    .contains(&error.code.as_str())
 }
 
 /// Decodes the result of applying an entry.
@@ -372,16 +379,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_missing_leader_is_awaited_and_only_briefly() {
+    fn only_a_missing_or_deposed_leader_is_awaited() {
         for (code, awaited) in [
             (codes::LEADER_NOT_FOUND, true),
             (codes::PEER_CALL_FAILED, true),
-            (codes::NO_QUORUM, false),
+            (codes::NO_QUORUM, true),
             (codes::LEADER_TRANSFER_FAILED, false),
         ] {
             let error = AgentError::new(code, "", "", "");
-            assert_eq!(awaits_election(&error, Duration::ZERO), awaited, "{code}");
-            assert!(!awaits_election(&error, ELECTION_WAIT), "{code}");
+            assert_eq!(awaits_election(&error), awaited, "{code}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The latest report from each host. They exist only in the leader's memory, so a new leader collects them again (docs/lease.md, M2).
 
-use khactl_model::facts::{HostReport, VipMeasured};
+use khactl_model::component::ComponentName;
+use khactl_model::facts::{ComponentState, HostReport, VipMeasured};
 use khactl_plan::REPORT_FRESH_MS;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -184,6 +185,20 @@ impl Reports {
     }
 }
 
+/// Whether an agent that has been running for `running_ms` may still be waiting for the first answer of a process that it has adopted.
+/// It holds such a report back, or the leader would take a host that has served all along out of every quorum.
+pub(crate) fn is_premature(report: &HostReport, running_ms: u64) -> bool {
+    let mut adopted = report
+        .components
+        .iter()
+        .filter(|found| found.ran_ms > running_ms);
+    running_ms < FIRST_REPORT_MS
+        && adopted.any(|found| {
+            found.state != ComponentState::Ready
+                || (found.name == ComponentName::Etcd && report.etcd.is_none())
+        })
+}
+
 /// The report without the fields that change every time.
 fn without_measurements(report: &HostReport) -> HostReport {
     let mut stable = report.clone();
@@ -212,6 +227,32 @@ mod tests {
             host_id,
             version: "1".into(),
             ..HostReport::default()
+        }
+    }
+
+    #[test]
+    fn a_report_waits_only_for_an_adopted_process_and_only_briefly() {
+        use ComponentState::{Ready, Starting};
+        for (state, ran_ms, running_ms, premature) in [
+            (Starting, 60_000, 10, true),
+            (Ready, 60_000, 10, false),
+            (Starting, 5, 10, false),
+            (Starting, 60_000, FIRST_REPORT_MS, false),
+        ] {
+            let mut report = report(1);
+            report
+                .components
+                .push(khactl_model::facts::ComponentReport {
+                    name: ComponentName::KubeApiserver,
+                    state,
+                    detail: String::new(),
+                    pid: Some(7),
+                    quick_exits: 0,
+                    ran_ms,
+                    crash: None,
+                    unexpected_exits: khactl_model::facts::UnexpectedExits::default(),
+                });
+            assert_eq!(is_premature(&report, running_ms), premature, "{report:?}");
         }
     }
 
