@@ -67,7 +67,7 @@ test-arm64: build package-arm64 ## run three arm64 agents under qemu-user (as ro
 lab: build kube ## start three hosts and two nodes, kill the VIP holder and the leader, print the outage, scale a Deployment
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
 
-test: setup rocksdb kube ## unit, property and root tests, and an end-to-end test of each capability (as root)
+test: setup rocksdb kube ## unit, property and root tests, and the short end-to-end tests (as root)
 	@scripts/test '$(QUICK)'
 
 test-all: ## everything: test-long, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
@@ -150,7 +150,7 @@ bench-backup: build kube package ## measure backup, restore, segment lag and kha
 
 bench-operations: build kube package ## measure what writers and watches notice of an etcd restart, a CA rotation and an upgrade (ten minutes)
 	@$(ENV); cargo build --locked --workspace --bin khactl-bench-operations --test root_realtime
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-operations" --reconnect
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-operations"
 
 bench-nodes: build kube package ## measure a node's join, its idle agent, a Pod's watch over a lost host, and 1,000 simulated node agents
 	@$(ENV); cargo build --locked --workspace --bin khactl-bench-nodes --test root_realtime

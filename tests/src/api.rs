@@ -109,6 +109,11 @@ impl Api {
             .take_if(|stream| !is_reusable(&stream.sock).unwrap_or(false));
     }
 
+    /// The server, and the TLS settings for it.
+    pub(crate) fn endpoint(&self) -> (SocketAddr, ClientConfig) {
+        (self.server, ClientConfig::clone(&self.config))
+    }
+
     /// The lines of a streamed response, including its header, on a new connection. They end after a silence of `within`.
     pub fn stream(
         &self,

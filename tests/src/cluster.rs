@@ -109,8 +109,9 @@ impl Cluster {
         self.join_all_others();
     }
 
+    /// Completes a cluster that the first host has begun.
     #[track_caller]
-    fn join_all_others(&self) {
+    pub fn join_all_others(&self) {
         let hosts = self.names();
         if hosts.len() > 1 {
             let uses = (hosts.len() - 1).to_string();

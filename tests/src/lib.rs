@@ -6,6 +6,7 @@
 pub mod acting;
 mod agent;
 mod api;
+pub mod availability;
 mod backups;
 mod binaries;
 mod bundle;
@@ -50,6 +51,7 @@ mod watch;
 mod writer;
 
 pub use api::{Answer, Api, Credentials, credentials};
+pub use availability::{Availability, MayFail};
 pub use backups::{Share, encryption_configuration, fetched, now_ms};
 pub use binaries::{binaries_dir, bundle as built_bundle, bundle_of, bundle_versions};
 pub use bundle::BundleCopy;

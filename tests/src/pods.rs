@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use khactl_lab::BUSYBOX_IMAGE;
+use khactl_lab::{BUSYBOX_IMAGE, LabHost};
 use khactl_sys::clock::boottime;
 use serde_json::json;
 
@@ -18,6 +18,10 @@ const WATCHES: usize = 30;
 /// After this silence, client-go's HTTP/2 ping fails.
 const PING_TIMEOUT: Duration = Duration::from_secs(45);
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(crate) fn client_pod(node: &LabHost) -> Option<u32> {
+    Some(node.processes_named("tail").first()?.pid)
+}
 
 impl Cluster {
     /// Creates the client Pods. They share their host's PID namespace, so the lab lists their processes.
@@ -34,9 +38,19 @@ impl Cluster {
         }));
     }
 
+    /// Waits until these nodes run their client Pod, and so take part in the availability check.
+    #[track_caller]
+    pub fn await_client_pods(&self, nodes: &[&str]) {
+        for node in nodes {
+            until(&format!("{node} runs its client Pod"), LONG, || {
+                self.client_pod(node)
+            });
+        }
+    }
+
     /// The process of a node's client Pod, while it runs.
     pub fn client_pod(&self, node: &str) -> Option<u32> {
-        Some(self.host(node).processes_named("tail").first()?.pid)
+        client_pod(self.host(node))
     }
 
     /// Tries once to get a URL, with the network and the DNS configuration of a node's client Pod.

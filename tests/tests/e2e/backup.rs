@@ -9,8 +9,8 @@ use jiff::Timestamp;
 use khactl_lab::Signal;
 use khactl_sys::clock;
 use khactl_tests::{
-    Cluster, Minio, Random, SOON, SPEC, Tier, by_tier, encryption_configuration, fetched, tier,
-    until,
+    Cluster, MayFail, Minio, Random, SOON, SPEC, Tier, by_tier, encryption_configuration, fetched,
+    tier, until,
 };
 use serde_json::json;
 use tempfile::TempDir;
@@ -42,9 +42,11 @@ fn conda_backups_survive_failures_and_bring_a_lost_cluster_back() {
     let minio = Minio::start(&cluster, &scratch.path().join("minio"));
     let site = Site::form(&cluster, &scratch, Some(minio.endpoint()));
 
-    credentials_are_sealed(&site);
-    an_archive_opens_with_standard_tools(&site);
-    refusals_touch_nothing(&site);
+    cluster.serves_during("backups", MayFail::AT_MOVES, || {
+        credentials_are_sealed(&site);
+        an_archive_opens_with_standard_tools(&site);
+        refusals_touch_nothing(&site);
+    });
     cluster.step("S3 is down, and catches up afterwards");
     let _minio = minio.outage(|| {
         cluster.put("while-s3-is-down");

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use khactl_tests::{Cluster, LONG, SOON, SPEC, Writer, until};
+use khactl_tests::{Availability, Cluster, LONG, MayFail, SOON, SPEC, Writer, until};
 
 const KUBECONFIG: &str = "/etc/khactl/kubeconfig";
 
@@ -11,6 +11,7 @@ const KUBECONFIG: &str = "/etc/khactl/kubeconfig";
 fn long_etcd_changes_its_profile_and_a_stopping_api_server_leaves_the_service_and_closes_its_watches()
  {
     let cluster = Cluster::up("e2eclients", 3);
+    let availability = Availability::start(&cluster);
     let writer = Writer::start(&cluster);
     let fast = cluster.spec().yaml() + "    etcd: {profile: fast}\n";
     cluster.write("cp1", SPEC, &fast);
@@ -19,14 +20,13 @@ fn long_etcd_changes_its_profile_and_a_stopping_api_server_leaves_the_service_an
         preflight.contains("etcd's fast profile") && preflight.contains("round trip"),
         "{preflight}"
     );
-    let servers = |cluster: &Cluster| {
-        cluster
-            .names()
-            .iter()
-            .map(|host| cluster.component_pids(host)["kube-apiserver"].clone())
+    let controllers = || {
+        let hosts = cluster.names().into_iter();
+        hosts
+            .map(|host| cluster.component_pids(&host)["kube-controller-manager"].clone())
             .collect::<Vec<_>>()
     };
-    let before = servers(&cluster);
+    let before = controllers();
     cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
     until("the rollout is done", LONG, || {
         cluster
@@ -43,7 +43,7 @@ fn long_etcd_changes_its_profile_and_a_stopping_api_server_leaves_the_service_an
             "{arguments}"
         );
     }
-    assert_eq!(servers(&cluster), before);
+    assert_eq!(controllers(), before);
     let timing = until("the status has measured every host", SOON, || {
         cluster
             .status("cp1")?
@@ -111,5 +111,6 @@ fn long_etcd_changes_its_profile_and_a_stopping_api_server_leaves_the_service_an
     )
     .unwrap();
     assert!(!record.contains("signal 9"), "{record}");
+    availability.assert("a rollout and a restart", MayFail::AT_MOVES);
     assert_eq!(writer.verify(&cluster).1, [""; 0]);
 }

@@ -5,7 +5,7 @@
 use std::{fs, thread};
 
 use khactl_lab::Signal;
-use khactl_tests::{COMPONENTS, Cluster, SOON, check_pki, until};
+use khactl_tests::{COMPONENTS, Cluster, MayFail, SOON, check_pki, until};
 use serde_json::{Value, json};
 
 const HOSTS: usize = 3;
@@ -20,10 +20,19 @@ fn three_hosts_form_one_control_plane_that_survives_the_loss_of_any_host_and_of_
     certificates_chain_and_keys_are_private(cluster);
     a_member_refuses_to_be_made_one_again(cluster);
     a_revoked_token_is_listed_as_such(cluster);
-    an_agent_crash_affects_no_component(cluster);
-    dead_controllers_are_replaced_before_their_lease_expires(cluster);
-    the_leaders_host_dies(cluster);
-    any_other_host_dies(cluster);
+    cluster.serves_during(
+        "crashes of khad and the controllers",
+        MayFail::AT_MOVES,
+        || {
+            an_agent_crash_affects_no_component(cluster);
+            dead_controllers_are_replaced_before_their_lease_expires(cluster);
+        },
+    );
+    cluster.serves_during("the loss of hosts", MayFail::AT_FAILOVER, || {
+        the_leaders_host_dies(cluster);
+        any_other_host_dies(cluster);
+    });
+    crate::writes::no_acknowledged_write_is_lost_over_random_host_kills(cluster);
     all_hosts_die_at_once(cluster);
 }
 

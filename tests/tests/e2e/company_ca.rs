@@ -13,8 +13,8 @@ const SERVING: &str =
 const INSTALL: &str = "certs rotate-ca kubernetes --yes --certificate";
 
 /// The cluster, and the company's files in a directory that every host sees.
-struct Company {
-    cluster: Cluster,
+pub(crate) struct Company {
+    pub(crate) cluster: Cluster,
     files: tempfile::TempDir,
 }
 
@@ -25,10 +25,7 @@ fn long_a_company_ca_survives_joins_a_rotation_and_a_restore() {
         workers: 1,
         ..node_lab(2, 1, &bundle)
     };
-    let company = Company {
-        cluster: Cluster::boot_lab("companyca", &bundle, options),
-        files: tempfile::tempdir().expect("a directory"),
-    };
+    let company = Company::new(Cluster::boot_lab("companyca", &bundle, options));
     let cluster = &company.cluster;
     let nodes = cluster.lab().node_bundle_inside().expect("a node bundle");
     let sections = format!(
@@ -109,10 +106,11 @@ fn long_a_company_ca_survives_joins_a_rotation_and_a_restore() {
 #[test]
 fn long_an_expired_intermediate_is_replaced_in_a_cluster_and_in_its_backup() {
     let bundle = built_bundle();
-    let company = Company {
-        cluster: Cluster::boot_lab("expiredca", &bundle, node_lab(2, 0, &bundle)),
-        files: tempfile::tempdir().expect("a directory"),
-    };
+    let company = Company::new(Cluster::boot_lab(
+        "expiredca",
+        &bundle,
+        node_lab(2, 0, &bundle),
+    ));
     let cluster = &company.cluster;
     let run = |host: &str, line: &str| {
         company.khactl(host, line).ok();
@@ -158,6 +156,13 @@ fn long_an_expired_intermediate_is_replaced_in_a_cluster_and_in_its_backup() {
 }
 
 impl Company {
+    pub(crate) fn new(cluster: Cluster) -> Self {
+        Self {
+            cluster,
+            files: tempfile::tempdir().expect("a directory"),
+        }
+    }
+
     fn run(&self, host: &str, script: &str) -> Outcome {
         let script = format!("cd {}\n{FUNCTIONS}\n{script}", self.files.path().display());
         self.cluster
@@ -165,11 +170,11 @@ impl Company {
     }
 
     #[track_caller]
-    fn sh(&self, host: &str, script: &str) -> String {
+    pub(crate) fn sh(&self, host: &str, script: &str) -> String {
         self.run(host, script).ok().trim().to_owned()
     }
 
-    fn khactl(&self, host: &str, line: &str) -> Outcome {
+    pub(crate) fn khactl(&self, host: &str, line: &str) -> Outcome {
         self.run(host, &format!("khactl -o json {line}"))
     }
 

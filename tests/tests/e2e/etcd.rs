@@ -2,7 +2,7 @@
 
 use khactl_model::etcd::EtcdHealth;
 use khactl_model::state::{DEFRAGMENT, OperationState};
-use khactl_tests::{Cluster, LONG, SOON, Writer, by_tier, until};
+use khactl_tests::{Cluster, LONG, MayFail, SOON, Writer, by_tier, until};
 
 const HOSTS: usize = 3;
 
@@ -137,7 +137,9 @@ fn a_large_database_is_defragmented_and_the_controllers_keep_their_leases(cluste
         "defragmenting:\n{}",
         cluster.run("cp1", "khactl", &["etcd", "status"]).ok()
     ));
-    cluster.step(&cluster.run("cp2", "khactl", &["etcd", "defrag"]).ok());
+    cluster.serves_during("a defragmentation", MayFail::AT_MOVES, || {
+        cluster.step(&cluster.run("cp2", "khactl", &["etcd", "defrag"]).ok());
+    });
     writer.await_writes(20);
     let samples = writer.samples();
     let pause = writer.silence(samples[0].at_us, samples[samples.len() - 1].at_us);

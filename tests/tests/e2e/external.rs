@@ -6,7 +6,9 @@
 use std::fs;
 
 use khactl_lab::Signal;
-use khactl_tests::{Cluster, FOREIGN_CA, Foreign, SOON, Writer, quick_start, until};
+use khactl_tests::{
+    Availability, Cluster, FOREIGN_CA, Foreign, MayFail, SOON, Writer, quick_start, until,
+};
 use serde_json::Value;
 
 const HOSTS: usize = 3;
@@ -50,6 +52,7 @@ fn an_external_control_plane_gets_a_vip_that_survives_the_loss_of_an_api_server_
     cluster.await_ready(HOSTS);
     khactl_runs_only_khavip(&cluster);
 
+    let availability = Availability::start(&cluster);
     let writer = Writer::start(&cluster);
     writer.await_writes(WRITES);
     let holder = cluster.await_whole_lease(HOSTS);
@@ -83,6 +86,7 @@ fn an_external_control_plane_gets_a_vip_that_survives_the_loss_of_an_api_server_
     writer.await_writes(WRITES);
     listed_backends_replace_the_default_ones(&cluster, &holder);
     writer.await_writes(WRITES);
+    availability.assert("failovers", MayFail::AT_FAILOVER);
     let (acknowledged, lost) = writer.verify(&cluster);
     cluster.step(&format!("{acknowledged} writes were acknowledged"));
     assert_eq!(lost, [""; 0]);

@@ -4,7 +4,9 @@ use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 
 use khactl_lab::{VIP, VIP6};
-use khactl_tests::{Cluster, Running, SOON, Writer, fetched, repository, until};
+use khactl_tests::{
+    Availability, Cluster, MayFail, Running, SOON, Writer, fetched, repository, until,
+};
 
 /// Starts firewalld or `firewall-cmd` on a host.
 fn start(cluster: &Cluster, host: &str, command: &[&str]) -> Running {
@@ -64,6 +66,7 @@ fn long_a_cluster_behind_firewalld_fails_over_and_resets_connections() {
     let cluster = Cluster::boot("e2efirewall", 3);
     let _daemons = ["cp1", "cp2", "cp3"].map(|host| protect(&cluster, host));
     cluster.form(&cluster.spec().vip(&format!("{VIP}/24, '{VIP6}/64'")));
+    let availability = Availability::start(&cluster);
     let writer = Writer::start(&cluster);
 
     cluster.step("a reload keeps the cluster reachable");
@@ -80,6 +83,7 @@ fn long_a_cluster_behind_firewalld_fails_over_and_resets_connections() {
     cluster.lab().start(&lost).unwrap();
     let _restarted = protect(&cluster, &lost);
     cluster.await_ready(3);
+    availability.assert("a reload and a failover", MayFail::AT_FAILOVER);
     assert_eq!(writer.verify(&cluster).1, [""; 0]);
 
     cluster.step("the client runs firewalld too, with the documented setting");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use khactl_lab::Signal;
-use khactl_tests::{Cluster, LONG, Running, SOON, soak, until};
+use khactl_tests::{Cluster, LONG, MayFail, Running, SOON, soak, until};
 use serde_json::Value;
 
 /// The steps of a leave, in their order.
@@ -28,8 +28,11 @@ fn the_first_host_leaves_comes_back_clean_and_a_reset_leaves_what_it_says() {
     cluster.form(&cluster.spec());
     cluster.put("before");
     what_would_lower_fault_tolerance_is_refused_with_the_numbers(&cluster);
+    commands_are_answered_during_an_election_and_after_an_agent_restart(&cluster);
     an_aborted_leave_changes_nothing(&cluster);
-    the_first_host_leaves_while_it_holds_and_leads(&cluster);
+    cluster.serves_during("a leave", MayFail::AT_MOVES, || {
+        the_first_host_leaves_while_it_holds_and_leads(&cluster);
+    });
     having_left_survives_a_restart_and_no_key_stays(&cluster);
     a_host_that_left_is_cleaned_and_joins_again(&cluster, &idle);
     an_interrupted_reset_resumes(&cluster);
@@ -114,6 +117,29 @@ fn what_would_lower_fault_tolerance_is_refused_with_the_numbers(cluster: &Cluste
         .wrong;
     assert!(wrong.contains("cp2 is one of 3 hosts"), "{wrong}");
     cluster.khactl("cp2", &["reset"]).refused_with("KHA0914");
+}
+
+/// Both refusals come only after a read through the leader. The second also needs every host to count for the quorums.
+fn commands_are_answered_during_an_election_and_after_an_agent_restart(cluster: &Cluster) {
+    let leader = cluster.leader();
+    let others: Vec<_> = cluster
+        .names()
+        .into_iter()
+        .filter(|host| *host != leader)
+        .collect();
+    let remove = |host: &str| cluster.khactl(&others[0], &["remove", host, "--yes"]);
+    cluster.kill_agent(&leader);
+    remove("cp9").refused_with("KHA2020");
+    cluster.start_agent(&leader);
+    for _ in 0..2 {
+        cluster.await_ready(3);
+        remove(&others[1]).refused_with("KHA2085");
+        cluster.restart_agent(&leader);
+        for _ in 0..20 {
+            remove(&others[1]).refused_with("KHA2085");
+        }
+    }
+    cluster.await_ready(3);
 }
 
 fn an_aborted_leave_changes_nothing(cluster: &Cluster) {

@@ -33,6 +33,7 @@ mod restore_in_place;
 mod resume;
 mod rollout;
 mod routed;
+mod site;
 mod sizes;
 mod supervision;
 mod takeover;

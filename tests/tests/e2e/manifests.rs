@@ -13,7 +13,8 @@ use std::time::Duration;
 use khactl_model::facts::FENCED;
 use khactl_model::status::ClusterStatus;
 use khactl_tests::{
-    Cluster, LONG, Outcome, Random, Running, SOON, SPEC, Writer, by_tier, repository, until,
+    Availability, Cluster, LONG, MayFail, Outcome, Random, Running, SOON, SPEC, Writer, by_tier,
+    repository, until,
 };
 use serde_json::{Value, json};
 
@@ -573,10 +574,12 @@ fn a_new_leader_repairs_drift_and_prunes(cluster: &Cluster) {
         .into_iter()
         .find(|host| *host != lost)
         .unwrap();
+    let availability = Availability::start(cluster);
     let writer = Writer::start(cluster);
     writer.await_writes(3);
     cluster.host(&lost).kill().expect("a power cut");
     writer.await_writes(10);
+    availability.assert("the loss of a host behind nginx", MayFail::outage(SOON));
     let (_, missing) = writer.verify(cluster);
     assert_eq!(missing, [""; 0]);
     cluster.step(&format!("writes go on through nginx without {lost}"));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use khactl_lab::oracle::Oracle;
 use khactl_lab::{Signal, VIP};
-use khactl_tests::{Cluster, HostNetwork, SOON, until};
+use khactl_tests::{Cluster, HostNetwork, MayFail, SOON, until};
 
 /// This many datagrams amount to several attempts to acquire the lease.
 const TRIES: u64 = 20;
@@ -50,7 +50,9 @@ fn long_a_control_plane_of_three_is_taken_down_to_one_host_by_host() {
         wrong.contains("of 2 members, 1 would be running"),
         "{wrong}"
     );
-    remove(&cluster, &leader, &dead);
+    cluster.serves_during("the removal of a lost host", MayFail::AT_MOVES, || {
+        remove(&cluster, &leader, &dead);
+    });
     cluster.await_ready(2);
     let again = remove(&cluster, &leader, &dead);
     assert!(again.contains("is removed"), "{again}");

@@ -3,8 +3,8 @@
 use khactl_tests::{Cluster, Outcome, Running, SOON, SPEC, repository, until};
 use serde_json::{Value, json};
 
-const CERTIFICATES: &str = "/etc/khactl/provider";
-const KUBECONFIG: &str = "/etc/khactl/oidc.conf";
+pub(crate) const CERTIFICATES: &str = "/etc/khactl/provider";
+pub(crate) const KUBECONFIG: &str = "/etc/khactl/oidc.conf";
 const UNREACHABLE: &str = "KHA3229";
 
 #[test]
@@ -100,7 +100,7 @@ fn spec(cluster: &Cluster, issuer: &Value) -> String {
     )
 }
 
-fn provider(cluster: &Cluster, arguments: &[&str]) -> Running {
+pub(crate) fn provider(cluster: &Cluster, arguments: &[&str]) -> Running {
     let script = repository().join("scripts/oidc");
     cluster.start("client", script.to_str().unwrap(), arguments)
 }
@@ -112,7 +112,7 @@ fn kubectl(cluster: &Cluster, token: &str, arguments: &[&str]) -> Outcome {
 }
 
 #[track_caller]
-fn await_user(cluster: &Cluster, token: &str, user: &str) {
+pub(crate) fn await_user(cluster: &Cluster, token: &str, user: &str) {
     until(&format!("the token's user is {user}"), SOON, || {
         let outcome = kubectl(
             cluster,

@@ -1,24 +1,32 @@
 //! Operations on real hosts: driven by the leader, without the command that began them.
 
+use std::time::Duration;
+
+use khactl_lab::Signal;
 use khactl_model::status::OperationStatus;
-use khactl_tests::{Cluster, LONG, SOON, SPEC, Writer, until};
+use khactl_tests::availability::Load;
+use khactl_tests::{Availability, Cluster, LONG, MayFail, SOON, SPEC, Writer, until};
+
+use crate::sizes;
 
 const HOSTS: usize = 3;
 
 #[test]
 fn restarts_and_rollouts_are_paused_superseded_and_finished_by_another_leader() {
     let cluster = Cluster::boot("e2erestart", HOSTS);
-    cluster.init("cp1").ok();
+    sizes::one_host_is_a_cluster(&cluster);
     a_single_host_asks_first(&cluster);
-    let token = cluster.token("cp1", &["--uses", "2"]);
-    cluster.join_at_once(&cluster.names()[1..], "cp1", &token);
-    cluster.client_kubeconfig("cp1");
+    sizes::a_second_host_is_warned_about(&cluster);
+    cluster.join("cp3", "cp1", &cluster.token("cp1", &[])).ok();
     cluster.await_ready(HOSTS);
 
     let writer = Writer::start(&cluster);
-    a_restart_outlives_its_command_a_pause_and_its_leader(&cluster);
-    khavip_restarts_on_one_host(&cluster);
-    a_rollback_supersedes_a_paused_rollout(&cluster);
+    cluster.serves_during("restarts and a rollout", MayFail::AT_MOVES, || {
+        a_restart_outlives_its_command_a_pause_and_its_leader(&cluster);
+        khavip_restarts_on_one_host(&cluster);
+        a_rollback_supersedes_a_paused_rollout(&cluster);
+    });
+    a_restart_without_a_drain_fails_the_availability_check(&cluster);
     a_restart_that_would_lose_quorum_is_refused(&cluster);
     writer.await_writes(20);
     assert_eq!(writer.verify(&cluster).1, [""; 0], "acknowledged and lost");
@@ -50,10 +58,14 @@ fn a_single_host_asks_first(cluster: &Cluster) {
 
 fn a_restart_outlives_its_command_a_pause_and_its_leader(cluster: &Cluster) {
     cluster.step("etcd restarts; the command is killed, and the restart is paused");
-    let (before, servers) = (pids(cluster, "etcd"), pids(cluster, "kube-apiserver"));
+    let (before, controllers) = (
+        pids(cluster, "etcd"),
+        pids(cluster, "kube-controller-manager"),
+    );
     let command = cluster.start("cp2", "khactl", &["restart", "etcd"]);
     assert!(
-        command.shows(SOON, |line| line == "restart: restart/cp1: started"),
+        command.shows(SOON, |line| line.starts_with("restart: restart/cp")
+            && line.ends_with(": started")),
         "{:?}",
         command.lines()
     );
@@ -75,7 +87,10 @@ fn a_restart_outlives_its_command_a_pause_and_its_leader(cluster: &Cluster) {
         assert!(restart.paused, "{restart:?}");
         restart.waiting.find("khactl operation resume")
     });
-    assert_eq!(pids(cluster, "etcd")[2], before[2], "it went on");
+    let untouched = pids(cluster, "etcd")
+        .into_iter()
+        .filter(|pid| before.contains(pid));
+    assert_eq!(untouched.count(), HOSTS - 1, "it continued");
     cluster.khactl("cp1", &["operation", "resume", &id]).ok();
     await_done(cluster, "restart");
     let after = pids(cluster, "etcd");
@@ -86,7 +101,7 @@ fn a_restart_outlives_its_command_a_pause_and_its_leader(cluster: &Cluster) {
             .all(|(before, after)| before != after),
         "{before:?} {after:?}"
     );
-    assert_eq!(pids(cluster, "kube-apiserver"), servers);
+    assert_eq!(pids(cluster, "kube-controller-manager"), controllers);
 }
 
 fn khavip_restarts_on_one_host(cluster: &Cluster) {
@@ -122,6 +137,35 @@ fn a_rollback_supersedes_a_paused_rollout(cluster: &Cluster) {
     cluster.await_rollout(HOSTS);
     let shown = cluster.khactl("cp1", &["operation", "show", &id]).ok();
     assert!(shown.contains("\"superseded\""), "{shown}");
+}
+
+/// The negative control: etcd restarts under an API server that still has clients. Each of them always has a write in flight.
+fn a_restart_without_a_drain_fails_the_availability_check(cluster: &Cluster) {
+    let follower = until("etcd has a follower", SOON, || {
+        let mut members = cluster.leaders_status()?.etcd.into_iter();
+        members.rfind(|member| {
+            member
+                .health
+                .as_ref()
+                .is_some_and(|health| !health.is_leader)
+        })
+    });
+    let load = Load {
+        keeping: 30,
+        reconnecting: 0,
+        watches: 0,
+        every: Duration::from_millis(1),
+    };
+    let availability = Availability::start_with(cluster, load);
+    let before = pids(cluster, "etcd");
+    assert_eq!(cluster.host(&follower.host).signal("etcd", Signal::TERM), 1);
+    until("etcd has stopped", SOON, || {
+        (pids(cluster, "etcd") != before).then_some(())
+    });
+    let summary = availability.finish();
+    cluster.step(&format!("clients without a drain: {summary}"));
+    assert_ne!(summary.violations(MayFail::AT_MOVES), [""; 0]);
+    cluster.await_ready(HOSTS);
 }
 
 fn a_restart_that_would_lose_quorum_is_refused(cluster: &Cluster) {

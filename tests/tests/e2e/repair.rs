@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use khactl_tests::{Cluster, SOON, Writer, until};
+use khactl_tests::{Cluster, MayFail, SOON, Writer, until};
 
 const HOSTS: usize = 3;
 const NO_LIMIT: &str = "  repair: {minInterval: 1s}\n";
@@ -61,9 +61,11 @@ fn damaged_files_and_a_rolled_back_disk_are_repaired() {
         .khactl("cp2", &["repair", "cp9"])
         .refused_with("KHA2020");
     let writer = Writer::start(&cluster);
-    the_first_host_loses_its_store_and_its_etcd_pages(&cluster);
-    a_disk_is_rolled_back(&cluster);
-    keys_and_certificates_are_damaged_while_they_are_in_use(&cluster);
+    cluster.serves_during("repairs", MayFail::AT_FAILOVER, || {
+        the_first_host_loses_its_store_and_its_etcd_pages(&cluster);
+        a_disk_is_rolled_back(&cluster);
+        keys_and_certificates_are_damaged_while_they_are_in_use(&cluster);
+    });
     assert_nothing_lost(&cluster, writer);
     a_dead_webhook_is_a_problem(&cluster);
 }
@@ -187,10 +189,12 @@ fn a_dead_webhook_is_a_problem(cluster: &Cluster) {
 fn long_other_damage_is_repaired_and_intact_hosts_are_left_alone() {
     let cluster = form("e2edamage");
     let writer = Writer::start(&cluster);
-    data_is_deleted_while_it_is_in_use(&cluster);
-    a_member_is_removed_by_hand(&cluster);
-    the_wrong_owner_a_pause_and_a_partition_need_no_repair(&cluster);
-    repair_by_hand(&cluster);
+    cluster.serves_during("repairs", MayFail::AT_FAILOVER, || {
+        data_is_deleted_while_it_is_in_use(&cluster);
+        a_member_is_removed_by_hand(&cluster);
+        the_wrong_owner_a_pause_and_a_partition_need_no_repair(&cluster);
+        repair_by_hand(&cluster);
+    });
     a_host_without_identity_says_what_to_do(&cluster);
     two_damaged_hosts_are_not_repaired(&cluster);
     assert_nothing_lost(&cluster, writer);

@@ -7,8 +7,8 @@ use khactl_lab::measure::now_us;
 use khactl_lab::oracle::Oracle;
 use khactl_lab::{Lab, LabName, Routing, Signal, VIP, VIP6};
 use khactl_tests::{
-    Cluster, FOREIGN_CA, Foreign, LONG, Running, SOON, Writer, binaries_dir, built_bundle, by_tier,
-    until,
+    Availability, Cluster, FOREIGN_CA, Foreign, LONG, MayFail, Running, SOON, Writer, binaries_dir,
+    built_bundle, by_tier, until,
 };
 
 use crate::failover::survives_every_fault;
@@ -149,6 +149,7 @@ fn long_two_data_hosts_and_a_distant_witness_lose_no_write_when_any_one_is_lost(
     let term = make_etcd_leader(&cluster, WITNESS);
     await_data_host_leads(&cluster, term + 1, WITNESS);
 
+    let availability = Availability::start(&cluster);
     for host in ["cp1", "cp2", WITNESS] {
         if host != WITNESS {
             // Only a leader can have acknowledged a write that the other data host lacks.
@@ -164,6 +165,7 @@ fn long_two_data_hosts_and_a_distant_witness_lose_no_write_when_any_one_is_lost(
         cluster.host(host).start().unwrap();
         cluster.await_ready(HOSTS);
     }
+    availability.assert("the loss of each host", MayFail::AT_FAILOVER);
 
     cluster.step("the rooms are cut apart, with the VIP in one and etcd's leader in the other");
     let holder = cluster.holder();

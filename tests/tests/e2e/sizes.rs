@@ -2,20 +2,20 @@
 
 use khactl_tests::{Cluster, SOON, until};
 
-#[test]
-fn one_host_is_a_cluster_and_a_second_one_is_warned_about() {
-    let cluster = Cluster::boot("e2esizes", 2);
+pub(crate) fn one_host_is_a_cluster(cluster: &Cluster) {
     let init = cluster.init("cp1").ok();
     assert!(init.contains("init: done: "), "{init}");
     cluster.client_kubeconfig("cp1");
     cluster.await_ready(1);
     cluster.put("alone");
-    let even = || {
-        let status = cluster.leaders_status()?;
-        Some(status.problems.iter().any(|p| p.code == "KHA3103"))
-    };
-    assert_eq!(even(), Some(false), "one host is no even number");
+    assert_eq!(
+        warns_of_even_size(cluster),
+        Some(false),
+        "one host is no even number"
+    );
+}
 
+pub(crate) fn a_second_host_is_warned_about(cluster: &Cluster) {
     let token = cluster.token("cp1", &[]);
     let join = cluster.join("cp2", "cp1", &token).ok();
     assert!(
@@ -25,8 +25,13 @@ fn one_host_is_a_cluster_and_a_second_one_is_warned_about() {
     );
     cluster.await_ready(2);
     until("the status warns of two hosts", SOON, || {
-        even().filter(|warned| *warned)
+        warns_of_even_size(cluster).filter(|warned| *warned)
     });
     cluster.put("together");
     cluster.assert_there(&["alone", "together"]);
+}
+
+fn warns_of_even_size(cluster: &Cluster) -> Option<bool> {
+    let status = cluster.leaders_status()?;
+    Some(status.problems.iter().any(|p| p.code == "KHA3103"))
 }

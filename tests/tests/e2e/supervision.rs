@@ -3,7 +3,9 @@
 use khactl_lab::{Signal, VIP};
 use khactl_model::facts::ComponentState;
 use khactl_model::status::ComponentStatus;
-use khactl_tests::{COMPONENTS, Cluster, HostNetwork, Probe, SOON, SPEC, Writer, by_tier, until};
+use khactl_tests::{
+    COMPONENTS, Cluster, HostNetwork, MayFail, Probe, SOON, SPEC, Writer, by_tier, until,
+};
 use serde_json::Value;
 use std::fs;
 use std::io::Write;
@@ -18,12 +20,16 @@ const HOST: &str = "cp2";
 fn components_survive_their_own_faults_and_those_of_their_supervisor() {
     let cluster = &Cluster::boot("e2esuper", HOSTS);
     cluster.form(&cluster.spec());
-    a_hung_component_is_restarted(cluster, "kube-apiserver");
+    cluster.serves_during("a hang", MayFail::AT_FAILOVER, || {
+        a_hung_component_is_restarted(cluster, "kube-apiserver");
+    });
     a_crash_loop_is_reported_with_its_cause(cluster);
     arguments_roll_out_and_bad_ones_stop_at_the_first_host(cluster);
     logs_are_read_from_any_host(cluster);
     an_operators_own_readiness_probe_counts_for_every_balancer(cluster);
-    agent_restarts_fail_no_request(cluster);
+    cluster.serves_during("restarts of khad", MayFail::NOTHING, || {
+        agent_restarts_fail_no_request(cluster);
+    });
     a_shutdown_stops_components_in_dependency_order(cluster);
 }
 

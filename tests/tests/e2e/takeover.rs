@@ -16,7 +16,7 @@ use std::time::Duration;
 use khactl_lab::{Cut, LabError, LabHost, Signal};
 use khactl_sys::clock;
 use khactl_tests::acting::{Disconnection, Term, effective_terms, overlaps, terms};
-use khactl_tests::{BundleCopy, Cluster, HostNetwork, SOON, by_tier, until};
+use khactl_tests::{Availability, BundleCopy, Cluster, HostNetwork, MayFail, SOON, by_tier, until};
 use serde_json::Value;
 
 const HOSTS: usize = 3;
@@ -112,6 +112,7 @@ fn two_leaders_never_act_at_once_and_one_always_takes_over() {
     }
     let spec = cluster.spec().bundle(&bundle.path());
     cluster.form(&spec.scheduler_retry("2s"));
+    let availability = Availability::start(&cluster);
     let mut controllers = Trials::of(&cluster, CONTROLLER_MANAGER);
     for &fault in of_controllers {
         for _ in 0..rounds {
@@ -124,6 +125,7 @@ fn two_leaders_never_act_at_once_and_one_always_takes_over() {
             scheduling.run(fault);
         }
     }
+    availability.assert("the takeovers", MayFail::AT_FAILOVER);
     for trials in [&controllers, &scheduling] {
         cluster.step(&format!("takeovers of {}:\n{}", trials.name, trials.report));
         assert_eq!(overlaps(&trials.all()), [""; 0], "two acted at once");

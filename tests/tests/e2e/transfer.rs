@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use khactl_lab::oracle::Oracle;
 use khactl_lab::{Signal, VIP};
-use khactl_tests::{Cluster, LONG, SOON, SPEC, SmallDisk, until};
+use khactl_tests::{Cluster, LONG, MayFail, SOON, SPEC, SmallDisk, until};
 use serde_json::{Value, json};
 
 const HOSTS: usize = 3;
@@ -29,25 +29,29 @@ fn the_vip_and_the_leadership_go_where_they_are_sent_and_a_killed_khavip_comes_b
     }
     cluster.form(&cluster.spec());
     control_planes_that_start_leave_the_holder_alone(&cluster);
-    let parts: [fn(&Cluster); 12] = [
-        the_vip_goes_to_every_host,
-        a_transfer_that_another_host_wins_is_repeated,
-        a_disk_that_stalls_does_not_cost_its_host_the_vip,
-        an_impossible_transfer_is_refused_with_its_cause,
-        the_leadership_goes_to_every_host,
-        the_spec_changes_while_the_cluster_runs,
-        the_balancers_change_while_the_cluster_runs,
-        a_killed_khavip_is_released_and_started_again,
-        a_khavip_killed_while_khad_is_dead_is_released_by_the_next_khad,
-        a_hung_khavip_is_replaced,
-        a_terminated_khavip_hands_over,
-        a_host_that_shuts_down_hands_over_and_holds_off,
+    let (planned, fault) = (MayFail::AT_MOVES, MayFail::AT_FAILOVER);
+    let parts: [(fn(&Cluster), MayFail); 12] = [
+        (the_vip_goes_to_every_host, planned),
+        (a_transfer_that_another_host_wins_is_repeated, fault),
+        (a_disk_that_stalls_does_not_cost_its_host_the_vip, fault),
+        (an_impossible_transfer_is_refused_with_its_cause, fault),
+        (the_leadership_goes_to_every_host, planned),
+        (the_spec_changes_while_the_cluster_runs, fault),
+        (the_balancers_change_while_the_cluster_runs, fault),
+        (a_killed_khavip_is_released_and_started_again, fault),
+        (
+            a_khavip_killed_while_khad_is_dead_is_released_by_the_next_khad,
+            fault,
+        ),
+        (a_hung_khavip_is_replaced, fault),
+        (a_terminated_khavip_hands_over, planned),
+        (a_host_that_shuts_down_hands_over_and_holds_off, fault),
     ];
-    for part in parts {
+    for (part, may_fail) in parts {
         // The previous part may have caused an election, or left a khavip in its quiet period.
         cluster.await_ready(HOSTS);
         cluster.await_whole_lease(HOSTS);
-        part(&cluster);
+        cluster.serves_during("that", may_fail, || part(&cluster));
         one_holder_at_any_time(&oracle);
     }
 }

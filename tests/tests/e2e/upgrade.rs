@@ -9,7 +9,10 @@ use khactl_lab::measure::now_us;
 use khactl_lab::oracle::Oracle;
 use khactl_lab::{Signal, VIP};
 use khactl_model::status::ClusterStatus;
-use khactl_tests::{Cluster, MixedCluster, Outcome, SOON, SPEC, Share, Version, Writer, until};
+use khactl_tests::{
+    Availability, Cluster, MayFail, MixedCluster, Outcome, SOON, SPEC, Share, Version, Writer,
+    until,
+};
 
 const HOSTS: usize = 3;
 /// Writes that must be acknowledged after each step.
@@ -23,6 +26,7 @@ fn a_cluster_of_0_1_is_upgraded_host_by_host_and_downgrades_end_with_the_feature
     let cluster = &mixed.cluster;
     cluster.form(&cluster.spec());
     let writer = Writer::start(cluster);
+    let availability = Availability::start(cluster);
     let steps: [fn(&MixedCluster); 7] = [
         the_first_host_is_upgraded_under_an_old_leader,
         a_new_leader_writes_only_what_old_hosts_read,
@@ -36,6 +40,10 @@ fn a_cluster_of_0_1_is_upgraded_host_by_host_and_downgrades_end_with_the_feature
         step(&mixed);
         writer.await_writes(WRITES);
     }
+    availability.assert(
+        "the upgrade from 0.1.0, which resets no connections",
+        MayFail::outage(SOON),
+    );
     let (acknowledged, lost) = writer.verify(cluster);
     cluster.step(&format!("{acknowledged} writes were acknowledged"));
     assert_eq!(lost, [""; 0], "acknowledged and lost");
@@ -53,6 +61,7 @@ fn a_cluster_of_0_2_is_upgraded_host_by_host_and_downgraded() {
     ));
     let token = cluster.create_shop();
     let writer = Writer::start(cluster);
+    let availability = Availability::start(cluster);
     // The leader is the backup host, so each version writes to the target, and reads what the other has written.
     let exercise = |leader: &str, other: &str| {
         lead(cluster, leader, HOSTS);
@@ -78,6 +87,7 @@ fn a_cluster_of_0_2_is_upgraded_host_by_host_and_downgraded() {
     replace(&mixed, "cp1", Version::V0_2);
     exercise("cp1", "cp3");
     level_2_waits_for_the_last_host(&mixed);
+    availability.assert("the upgrade", MayFail::AT_FAILOVER);
     let (acknowledged, lost) = writer.verify(cluster);
     cluster.step(&format!("{acknowledged} writes were acknowledged"));
     assert_eq!(lost, [""; 0], "acknowledged and lost");

@@ -1,19 +1,18 @@
 //! Nothing that the API acknowledged is lost while hosts die.
 
-use khactl_tests::{Cluster, Random, Writer, by_tier};
+use khactl_tests::{Availability, Cluster, MayFail, Random, Writer, by_tier};
 
 const HOSTS: usize = 3;
 /// Writes that must be acknowledged after each event before the next one.
 const WRITES: usize = 20;
 
-#[test]
-fn no_acknowledged_write_is_lost_over_random_host_kills() {
+pub(crate) fn no_acknowledged_write_is_lost_over_random_host_kills(cluster: &Cluster) {
     let kills = by_tier(2, 5, 20);
     let mut random = Random::seeded();
-    let cluster = Cluster::up("e2ewrites", HOSTS);
     let names = cluster.names();
-    let writer = Writer::start(&cluster);
+    let writer = Writer::start(cluster);
     writer.await_writes(WRITES);
+    let availability = Availability::start(cluster);
     for number in 1..=kills {
         let host = random.choose(&names);
         cluster.step(&format!("kill {number} of {kills}: {host}"));
@@ -30,7 +29,8 @@ fn no_acknowledged_write_is_lost_over_random_host_kills() {
         cluster.await_ready(HOSTS);
         writer.await_writes(WRITES);
     }
-    let (acknowledged, lost) = writer.verify(&cluster);
+    availability.assert("the kills", MayFail::AT_FAILOVER);
+    let (acknowledged, lost) = writer.verify(cluster);
     cluster.step(&format!("{acknowledged} writes were acknowledged"));
     assert!(acknowledged >= (2 * kills + 1) * WRITES);
     assert_eq!(lost, Vec::<String>::new(), "acknowledged and lost");

@@ -1,5 +1,6 @@
 //! `make chaos`: random faults and operator commands on a lab cluster, under a writer, readers and the VIP oracle.
 
+mod allowance;
 mod commands;
 mod disk;
 mod faults;
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
-use khactl_lab::LabOptions;
+use khactl_lab::{LabHost, LabOptions};
 use khactl_sys::clock::boottime;
 use khactl_tests::{Cluster, Random, binaries_dir, built_bundle, bundle_of, node_lab};
 
@@ -117,6 +118,11 @@ fn main() -> Result<ExitCode> {
     let operator = Operator::new(&cluster, repair)?;
     cluster.form_from(&operator.spec(0));
     cluster.join_nodes();
+    if arguments.nodes > 0 {
+        cluster.deploy_client_pods();
+        let nodes = cluster.lab().nodes().iter().map(LabHost::name);
+        cluster.await_client_pods(&nodes.collect::<Vec<_>>());
+    }
     cluster.put_canary();
 
     let mut report = Report::default();

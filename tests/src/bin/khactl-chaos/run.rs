@@ -9,8 +9,9 @@ use khactl_lab::oracle::Oracle;
 use khactl_lab::{LabHost, Power, Role, VIP};
 use khactl_model::status::ClusterStatus;
 use khactl_sys::clock::boottime;
-use khactl_tests::{Cluster, Running};
+use khactl_tests::{Availability, Cluster, Running};
 
+use crate::allowance::may_fail;
 use crate::commands::Operator;
 use crate::disk::Disk;
 use crate::reads::Reads;
@@ -75,6 +76,7 @@ impl<'a> Run<'a> {
             recovery::recover(cluster, planned)?;
             self.reads.take_stale();
         }
+        let availability = Availability::start(cluster);
         let command = round
             .command
             .map(|(host, command)| self.operator.start(&names[host], command));
@@ -103,6 +105,12 @@ impl<'a> Run<'a> {
             Some((command.restores?, succeeded))
         });
         self.converge(round)?;
+        let summary = availability.finish();
+        cluster.step(&format!("  clients: {summary}"));
+        self.report.check(
+            "clients not served",
+            &summary.violations(may_fail(round, self.limit)),
+        );
         // A restore can commit although its command fails, and the revision shows that.
         if let Some((revision, succeeded)) = restores
             && (succeeded || cluster.revision() > revision + RESTORE_GAP)

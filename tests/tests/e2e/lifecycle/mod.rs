@@ -1,5 +1,4 @@
-//! Upgrades of Kubernetes, rotations of keys and the secure settings. Durations and gaps are printed and not asserted, because they
-//! depend on the machine.
+//! Upgrades of Kubernetes, rotations of keys and the secure settings.
 
 mod etcd_minor;
 mod interrupted;

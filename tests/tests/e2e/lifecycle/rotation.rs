@@ -87,12 +87,7 @@ fn long_every_key_is_rotated_under_traffic_and_the_old_ones_are_refused() {
     cluster.step("a host restarts with the new keys, and another one is removed");
     cluster.restart_agent("cp2");
     cluster.await_ready(3);
-    // The leader may have gone by the previous agent's last report, and the new one first reports etcd as starting.
-    let removal = until("cp2's etcd counts for the quorum", SOON, || {
-        let removal = khactl(&cluster, "cp1", "remove cp3 --force --yes");
-        (!removal.stderr.contains("KHA2084")).then_some(removal)
-    });
-    removal.ok();
+    khactl(&cluster, "cp1", "remove cp3 --force --yes").ok();
     khactl(&cluster, "cp1", "certs rotate-ca lease-key").refused_with("KHA2712");
     khactl(&cluster, "cp1", "certs rotate-ca sealing-key lease-key").ok();
 }

@@ -5,12 +5,9 @@ use std::time::Duration;
 use khactl_lab::measure::now_us;
 use khactl_lab::oracle::Oracle;
 use khactl_lab::{BUSYBOX_IMAGE, VIP};
-use khactl_tests::{Cluster, SOON, Watch, Writer, until};
+use khactl_tests::{Cluster, MayFail, SOON, Watch, Writer, until};
 
 use super::kubectl;
-
-/// A longer gap between acknowledged writes counts as time without service.
-const OUTAGE_US: u64 = 500_000;
 
 pub(crate) struct Traffic<'a> {
     cluster: &'a Cluster,
@@ -41,6 +38,8 @@ impl<'a> Traffic<'a> {
             ],
             SOON,
         );
+        cluster.deploy_client_pods();
+        cluster.await_client_pods(&["w1"]);
         kubectl(cluster, "wait pod/app --for=condition=Ready");
         Self {
             cluster,
@@ -49,7 +48,7 @@ impl<'a> Traffic<'a> {
         }
     }
 
-    /// Runs `work` under a new writer and watcher, which use the client's present kubeconfig.
+    /// Runs `work` under the availability check for planned work, and a new writer and watcher, which use the client's present kubeconfig.
     pub(crate) fn during<T>(&self, what: &str, work: impl FnOnce() -> T) -> T {
         let cluster = self.cluster;
         let (writer, watch) = (
@@ -58,24 +57,12 @@ impl<'a> Traffic<'a> {
         );
         writer.await_writes(5);
         let from_us = now_us();
-        let outcome = work();
+        let outcome = cluster.serves_during(what, MayFail::AT_MOVES, work);
         let to_us = now_us();
         writer.await_writes(5);
 
         let samples = writer.samples();
         let acknowledged: Vec<_> = samples.iter().filter(|sample| sample.ok).collect();
-        let gaps = acknowledged
-            .windows(2)
-            .map(|pair| pair[1].done_us().saturating_sub(pair[0].done_us()));
-        let outage = Duration::from_micros(gaps.filter(|gap| *gap > OUTAGE_US).sum());
-        cluster.step(&format!(
-            "{what}: {:.0?}; {} writes, {} failed; longest gap {:.2?}, without service {outage:.2?}; {} relists",
-            Duration::from_micros(to_us - from_us),
-            acknowledged.len(),
-            samples.len() - acknowledged.len(),
-            writer.silence(from_us, to_us),
-            watch.relists(),
-        ));
         let names: Vec<_> = acknowledged
             .iter()
             .map(|sample| sample.name.as_str())

@@ -14,7 +14,7 @@ use std::net::{SocketAddr, TcpListener};
 
 use khactl_lab::{VIP, VIP6};
 use khactl_model::event::{Event, History};
-use khactl_tests::{Cluster, SOON, until};
+use khactl_tests::{Availability, Cluster, MayFail, SOON, until};
 
 use dashboard::Dashboard;
 use prometheus::Prometheus;
@@ -135,6 +135,7 @@ fn a_lost_host_and_a_lost_quorum_reach_clients_and_every_kind_of_monitoring() {
         webhook.firing().is_empty().then_some(())
     });
     webhook.forget_and_fail_once();
+    let availability = Availability::start(&cluster);
     let clients = cluster.idle_clients(
         &[
             SocketAddr::from((VIP, 6443)),
@@ -187,6 +188,10 @@ fn a_lost_host_and_a_lost_quorum_reach_clients_and_every_kind_of_monitoring() {
     });
     dashboard.await_stale();
 
+    availability.assert(
+        "the loss of a host and of the agents' quorum",
+        MayFail::AT_FAILOVER,
+    );
     cluster.step("both return");
     cluster.start_agent(second);
     cluster.lab().start(&lost).unwrap();

@@ -10,7 +10,7 @@ mod operations;
 
 use std::time::Duration;
 
-use khactl_tests::{Cluster, Outcome, SOON, built_bundle, bundle_of};
+use khactl_tests::{Cluster, MayFail, Outcome, SOON, built_bundle, bundle_of};
 
 const NODES: [&str; 2] = ["n1", "n2"];
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "n1", "n2"];
@@ -29,7 +29,10 @@ fn bare_hosts_become_nodes_and_run_pods() {
     monitoring::nodes_show_everywhere(&cluster);
     network::carries_traffic(&cluster);
     network::a_killed_agent_restarts_no_container(&cluster);
-    operations::a_node_reboots_if_required(&cluster);
+    network::answers_during(&cluster, "the reboots", MayFail::AT_REBOOTS, || {
+        operations::a_node_reboots_if_required(&cluster);
+        operations::the_holder_reboots(&cluster);
+    });
     access::remove_and_assert_revoked(&cluster, "n2");
     joining::reset_leaves_nothing(&cluster, "n2");
     network::watches_notice_the_lost_holder(&cluster);
@@ -42,15 +45,24 @@ fn long_a_service_answers_through_a_lost_holder_an_upgrade_a_rotation_and_reboot
     cluster.join_nodes();
     network::deploy(&cluster);
     network::carries_traffic(&cluster);
-    network::answers_during(&cluster, "the loss of the VIP's holder", || {
-        let lost = network::watches_notice_the_lost_holder(&cluster);
-        network::await_both_directions(&cluster, "http://web");
-        cluster.await_silent(&lost);
-        cluster.host(&lost).start().expect("a boot");
+    network::answers_during(
+        &cluster,
+        "the loss of the VIP's holder",
+        MayFail::AT_FAILOVER,
+        || {
+            let lost = network::watches_notice_the_lost_holder(&cluster);
+            network::await_both_directions(&cluster, "http://web");
+            cluster.await_silent(&lost);
+            cluster.host(&lost).start().expect("a boot");
+        },
+    );
+    network::answers_during(&cluster, "the upgrade", MayFail::AT_MOVES, || {
+        lifecycle::upgrade(&cluster)
     });
-    network::answers_during(&cluster, "the upgrade", || lifecycle::upgrade(&cluster));
-    network::answers_during(&cluster, "the rotation", || lifecycle::rotate_cas(&cluster));
-    network::answers_during(&cluster, "the reboots", || {
+    network::answers_during(&cluster, "the rotation", MayFail::AT_MOVES, || {
+        lifecycle::rotate_cas(&cluster)
+    });
+    network::answers_during(&cluster, "the reboots", MayFail::AT_REBOOTS, || {
         operations::every_host_reboots(&cluster);
     });
     network::api_servers_reach_extensions(&cluster, &ALL[..3]);

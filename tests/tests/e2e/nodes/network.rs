@@ -1,12 +1,11 @@
 //! A Deployment behind a Service, on the built-in network.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::time::Duration;
-use std::{fs, thread};
 
 use khactl_lab::Signal;
-use khactl_sys::clock::boottime;
-use khactl_tests::{Cluster, LONG, SOON, until};
+use khactl_tests::{Cluster, LONG, MayFail, SOON, until};
 use serde_json::json;
 
 use super::{ALL, NODES, await_no_operation, kubectl};
@@ -164,8 +163,13 @@ pub(super) fn watches_notice_the_lost_holder(cluster: &Cluster) -> String {
     holder
 }
 
-/// Keeps asking the Service by its DNS name from other nodes, until `action` has returned and every host is ready again.
-pub(super) fn answers_during(cluster: &Cluster, what: &str, action: impl FnOnce() + Send) {
+/// Runs the availability check on every node, until `action` has returned and every host is ready again.
+pub(super) fn answers_during(
+    cluster: &Cluster,
+    what: &str,
+    may_fail: MayFail,
+    action: impl FnOnce(),
+) {
     until("CoreDNS is ready on two nodes", LONG, || {
         let nodes =
             "-n kube-system get endpoints/kube-dns -o=jsonpath={.subsets[*].addresses[*].nodeName}";
@@ -175,25 +179,13 @@ pub(super) fn answers_during(cluster: &Cluster, what: &str, action: impl FnOnce(
             .len();
         (count > 1).then_some(())
     });
-    let (mut answered_at, mut outage) = (boottime(), Duration::ZERO);
-    thread::scope(|scope| {
-        let acting = scope.spawn(|| {
-            action();
-            await_no_operation(cluster);
-            cluster.await_ready(3);
-            cluster.await_nodes(&ALL);
-        });
-        for node in ALL.iter().cycle().take_while(|_| !acting.is_finished()) {
-            let answered = another_node_answers(cluster, node);
-            outage = outage.max(boottime().saturating_sub(answered_at));
-            if answered {
-                answered_at = boottime();
-            }
-            thread::sleep(Duration::from_millis(250));
-        }
+    cluster.await_client_pods(&ALL);
+    cluster.serves_during(what, may_fail, || {
+        action();
+        await_no_operation(cluster);
+        cluster.await_ready(3);
+        cluster.await_nodes(&ALL);
     });
-    cluster.step(&format!("{what}: at most {outage:.1?} between two answers"));
-    assert!(outage < OUTAGE_MAX, "{what}: {outage:?}");
     await_answers(cluster, &ALL);
 }
 

@@ -35,6 +35,15 @@ pub(super) fn a_node_reboots_if_required(cluster: &Cluster) {
     cluster.step("n2 was drained and rebooted, and its network is back");
 }
 
+pub(super) fn the_holder_reboots(cluster: &Cluster) {
+    let (before, holder) = (boot_ids(cluster), cluster.await_whole_lease(3));
+    let other = if holder == "cp2" { "cp3" } else { "cp2" };
+    cluster.khactl(other, &["reboot", &holder]).ok();
+    assert_eq!(rebooted(cluster, &before), [holder.as_str()]);
+    assert_ne!(cluster.holder(), holder);
+    cluster.step(&format!("{holder} has handed the VIP over and rebooted"));
+}
+
 pub(super) fn every_host_reboots(cluster: &Cluster) {
     let before = boot_ids(cluster);
     // The command ends when its own host reboots, and the operation continues.

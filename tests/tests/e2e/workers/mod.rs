@@ -11,7 +11,7 @@ mod web;
 use std::{fs, thread};
 
 use khactl_lab::{ADDONS, CONTROL_PLANE_ROLE};
-use khactl_tests::{Cluster, by_tier};
+use khactl_tests::{Cluster, MayFail, by_tier};
 use serde_json::Value;
 
 /// Shorter than the defaults, which would make the test wait for minutes.
@@ -39,6 +39,7 @@ fn workloads_run_on_workers_and_survive_lost_hosts() {
     rollouts::deploy(&cluster);
     join(&cluster, &["w2", "cp1", "cp2"], &command);
     web::deploy(&cluster);
+    cluster.deploy_client_pods();
     extensions::deploy(&cluster, "w1");
 
     certificates::are_approved_only_for_a_nodes_own_addresses(&cluster);
@@ -57,7 +58,15 @@ fn workloads_run_on_workers_and_survive_lost_hosts() {
 
     // The repair happens while the test waits for the node controller.
     let drift = extensions::Drift::cause(&cluster);
-    let lost = failures::holder_and_worker_lose_power(&cluster);
+    cluster.await_client_pods(&["w1", "w2", "cp1", "cp2", LATE]);
+    // The two hosts may run both CoreDNS Pods, which Kubernetes must then replace.
+    let may_fail = MayFail {
+        pod_outage: khactl_tests::LONG,
+        ..MayFail::AT_FAILOVER
+    };
+    let lost = cluster.serves_during("the loss of two hosts", may_fail, || {
+        failures::holder_and_worker_lose_power(&cluster)
+    });
     drift.await_repair_that_keeps_the_replicas(&cluster);
     if by_tier(false, true, true) {
         failures::nodes_return(&cluster, &lost);

@@ -1,0 +1,48 @@
+//! What clients may notice of a round.
+
+use std::time::Duration;
+
+use khactl_tests::MayFail;
+
+use crate::schedule::{Command, Fault, Partition, Round, Wave};
+
+/// `convergence` is the time that the cluster may take to become healthy after the faults.
+pub(crate) fn may_fail(round: &Round, convergence: Duration) -> MayFail {
+    let command = round.command.map(|(_, command)| command);
+    let faults: Duration = round.waves.iter().map(|wave| wave.gap + wave.hold).sum();
+    let until_converged = MayFail::outage(faults + convergence);
+    match command {
+        // It stops every API server.
+        Some(Command::Restore) => until_converged,
+        Some(Command::Reboot) if round.waves.is_empty() => MayFail::AT_REBOOTS,
+        _ if round.waves.is_empty() => MayFail::AT_MOVES,
+        // A fault on one host during another host's turn costs the quorum.
+        Some(command) if takes_turns(command) => until_converged,
+        _ => {
+            let partial = round
+                .waves
+                .iter()
+                .filter(|wave| is_partial(wave))
+                .map(|wave| wave.hold);
+            // A faulty host's Pods stay in their Services, and it may have all replicas of CoreDNS.
+            MayFail {
+                api_outage: MayFail::AT_FAILOVER.api_outage + partial.sum(),
+                ..until_converged
+            }
+        }
+    }
+}
+
+fn takes_turns(command: Command) -> bool {
+    use Command::{ApplyConfig, Etcd, Reboot, Restart, Rotate, UpgradeOrRollBack};
+    matches!(
+        command,
+        Restart(_) | ApplyConfig { .. } | Etcd("defrag") | UpgradeOrRollBack | Rotate(_) | Reboot
+    )
+}
+
+/// khactl does not route around a host that is only partly cut off.
+fn is_partial(wave: &Wave) -> bool {
+    let mut faults = wave.faults.iter();
+    faults.any(|(_, fault)| matches!(fault, Fault::Partition(kind) if *kind != Partition::Both))
+}
