@@ -1,11 +1,15 @@
 //! The commands that change the replicated state, as decoded from Raft log entries.
 
+mod operation_kind;
+
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::component::ComponentName;
 use crate::state::{BackupRecord, DrillRecord, EtcdStage, Origin, Release, Role};
+
+pub use operation_kind::OperationKind;
 
 /// A command with its requester and timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -377,83 +381,6 @@ pub struct SetEtcdStage {
 
 /// The init step after which the cluster exists: hosts may join, and the agent completes the init without the CLI.
 pub const INIT_ON_RECORD: &str = "record";
-
-/// What an operation does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum OperationKind {
-    /// Bootstraps the first host.
-    Init,
-    /// Adds a host.
-    Join,
-    /// Removes a host.
-    Remove,
-    /// Removes a host at its own request.
-    Leave,
-    /// Reduces the cluster to one surviving host.
-    Recover,
-    /// Changes component arguments, host by host.
-    Rollout,
-    /// Restarts a component, host by host.
-    Restart,
-    /// Replaces the data of Kubernetes with that of a backup.
-    Restore,
-    /// Rebuilds a host's damaged Raft store or etcd member.
-    Repair,
-    /// Defragments etcd, member by member.
-    Defrag,
-    /// Moves etcd and the control plane to another bundle, or back.
-    Upgrade,
-    /// Replaces keys, or renews certificates.
-    Rotate,
-    /// Reboots members and nodes in turn.
-    Reboot,
-    /// Moves the nodes to the spec's node bundle and kubelet configuration.
-    NodeRollout,
-}
-
-impl OperationKind {
-    pub const ALL: [Self; 14] = [
-        Self::Init,
-        Self::Join,
-        Self::Remove,
-        Self::Leave,
-        Self::Recover,
-        Self::Rollout,
-        Self::Restart,
-        Self::Restore,
-        Self::Repair,
-        Self::Defrag,
-        Self::Upgrade,
-        Self::Rotate,
-        Self::Reboot,
-        Self::NodeRollout,
-    ];
-
-    /// Its name in the log and on the command line.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Init => "init",
-            Self::Join => "join",
-            Self::Remove => "remove",
-            Self::Leave => "leave",
-            Self::Recover => "recover",
-            Self::Rollout => "rollout",
-            Self::Restart => "restart",
-            Self::Restore => "restore",
-            Self::Repair => "repair",
-            Self::Defrag => "defrag",
-            Self::Upgrade => "upgrade",
-            Self::Rotate => "rotate",
-            Self::Reboot => "reboot",
-            Self::NodeRollout => "node-rollout",
-        }
-    }
-
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|k| k.as_str() == name)
-    }
-}
 
 /// The progress of an operation's step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

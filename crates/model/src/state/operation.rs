@@ -90,10 +90,7 @@ impl Operation {
 
     /// Whether the current host's turn is completed despite a pause, so that no host stays drained.
     pub fn finishes_turn(&self) -> bool {
-        matches!(
-            self.kind,
-            OperationKind::Upgrade | OperationKind::Rotate | OperationKind::Reboot
-        ) && self.cursor.is_some()
+        self.kind.finishes_turn() && self.cursor.is_some()
     }
 
     pub(super) fn resume(&mut self) {

@@ -65,7 +65,7 @@ pub struct Rule {
     pub outcome: Outcome,
 }
 
-const ROLLING: &[OperationKind] = &[Rollout, Restart, Defrag, Upgrade, Rotate, Reboot];
+const ROLLING: &[OperationKind] = OperationKind::ROLLING;
 const REMOVALS: &[OperationKind] = &[Remove, Leave];
 const ANY: &[OperationKind] = &OperationKind::ALL;
 

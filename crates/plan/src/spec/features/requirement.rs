@@ -79,17 +79,9 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
     }
 }
 
-/// The higher of the kind's level and that of the entry which begins it. Each new kind needs a decision here.
+/// The higher of the kind's level and that of the entry which begins it.
 fn operation_requirement(kind: OperationKind, entry_level: u32) -> Option<Requirement> {
-    use OperationKind::{
-        Defrag, Init, Join, Leave, NodeRollout, Reboot, Recover, Remove, Repair, Restart, Restore,
-        Rollout, Rotate, Upgrade,
-    };
-    let level = entry_level.max(match kind {
-        Init | Join | Remove | Leave | Recover => 0,
-        Rollout | Restart | Restore | Repair | Defrag | Upgrade | Rotate => 1,
-        Reboot | NodeRollout => 2,
-    });
+    let level = entry_level.max(kind.level());
     (level > 0).then(|| Requirement {
         level,
         feature: format!("the operation `{}`", kind.as_str()),
