@@ -29,7 +29,7 @@ use tower::service_fn;
 
 use self::endpoints::Endpoints;
 use crate::cli::{Cli, Command, UpgradeCommand, VipCommand};
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::identity;
 
 /// For each host. The dashboard's page waits longer, so that it can show the cause.
@@ -68,7 +68,7 @@ impl Agent {
                 endpoints: Arc::new(Endpoints::new(cli.endpoint.clone())),
                 config: identity::client_config(file)?,
             }),
-            _ => Err(Failure::usage(
+            _ => Err(failure::usage(
                 "--endpoint and --identity must be used together",
             )),
         }
@@ -135,7 +135,7 @@ impl Agent {
     /// Connects to the khanode beside this agent, and returns its socket too.
     pub(crate) async fn khanode(&self) -> Result<(Self, NodeAgentClient<Channel>), Failure> {
         let Self::Socket(socket) = self else {
-            return Err(Failure::usage(
+            return Err(failure::usage(
                 "for a node, this command works only on the local host: omit --endpoint",
             ));
         };
@@ -170,7 +170,7 @@ impl Agent {
 fn check_several(cli: &Cli) -> Result<(), Failure> {
     for endpoint in &cli.endpoint {
         if network::server_name(endpoint).is_none() {
-            return Err(Failure::usage(format!(
+            return Err(failure::usage(format!(
                 "`{endpoint}` in --endpoint is not HOST:PORT"
             )));
         }
@@ -186,7 +186,7 @@ fn check_several(cli: &Cli) -> Result<(), Failure> {
         }
         _ => return Ok(()),
     };
-    Err(Failure::usage(cause))
+    Err(failure::usage(cause))
 }
 
 async fn bounded<T>(

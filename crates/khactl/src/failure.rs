@@ -5,128 +5,94 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use khactl_errors::{chain, codes};
-use serde::Serialize;
+use tonic::Code;
 
 use crate::cli::Format;
 
-/// What was being done, what is wrong and what to try.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Failure {
-    pub(crate) code: String,
-    #[serde(rename = "doing")]
-    pub(crate) context: String,
-    #[serde(rename = "wrong")]
-    pub(crate) cause: String,
-    pub(crate) advice: String,
-    #[serde(skip)]
-    pub(crate) exit: Exit,
-}
+pub(crate) use khactl_proto::Error as Failure;
 
 /// The exit codes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
     /// The reader closed stdout early (`| head`), which is not a failure.
     OutputClosed = 0,
-    #[default]
     Failed = 1,
     Usage = 2,
     NotReady = 3,
 }
 
-impl Failure {
-    pub(crate) fn new(
-        code: &str,
-        context: impl Into<String>,
-        cause: impl Into<String>,
-        advice: impl Into<String>,
-    ) -> Self {
-        Self {
-            code: code.into(),
-            context: context.into(),
-            cause: cause.into(),
-            advice: advice.into(),
-            exit: Exit::Failed,
+impl Exit {
+    pub(crate) fn of(failure: &Failure) -> Self {
+        match failure.kind {
+            Code::Ok => Self::OutputClosed,
+            Code::InvalidArgument => Self::Usage,
+            Code::DeadlineExceeded => Self::NotReady,
+            _ => Self::Failed,
         }
-    }
-
-    /// An invalid command line.
-    pub(crate) fn usage(cause: impl Into<String>) -> Self {
-        Self {
-            exit: Exit::Usage,
-            ..Self::new(
-                codes::INVALID_COMMAND_LINE,
-                "read the command line",
-                cause,
-                "run `khactl help` for usage",
-            )
-        }
-    }
-
-    /// Sets the exit code for a timeout.
-    pub(crate) fn not_ready(self) -> Self {
-        Self {
-            exit: Exit::NotReady,
-            ..self
-        }
-    }
-
-    /// Output that could not be written.
-    pub(crate) fn unwritten(error: &std::io::Error) -> Self {
-        Self {
-            exit: match error.kind() {
-                std::io::ErrorKind::BrokenPipe => Exit::OutputClosed,
-                _ => Exit::Failed,
-            },
-            ..Self::new(
-                codes::OUTPUT_NOT_WRITTEN,
-                "print the result",
-                chain(error),
-                "check that the output file or pipe is writable",
-            )
-        }
-    }
-
-    pub(crate) fn exit_code(&self) -> ExitCode {
-        ExitCode::from(self.exit as u8)
-    }
-
-    /// Prints to stderr, as JSON for both machine-readable formats.
-    pub(crate) fn print(&self, format: Format) {
-        if self.exit == Exit::OutputClosed {
-            return;
-        }
-        let text = match format {
-            Format::Table => self.to_string(),
-            Format::Json | Format::Yaml => {
-                serde_json::to_string(self).unwrap_or_else(|_| self.to_string())
-            }
-        };
-        // A failure to write to stderr cannot be reported.
-        let _ = writeln!(std::io::stderr(), "{text}");
     }
 }
 
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut lines = self.cause.lines();
-        let first = lines.next().unwrap_or_default();
-        let rest: Vec<_> = lines.collect();
-        let code = code_suffix(&self.cause, &self.code);
-        let mut text = String::new();
-        if rest.is_empty() {
-            write!(text, "error: {}: {first}{code}", self.context)?;
-        } else {
-            write!(text, "error: {}{code}:\n  {first}", self.context)?;
-            for line in rest {
-                write!(text, "\n  {line}")?;
-            }
-        }
-        for (at, line) in self.advice.lines().enumerate() {
-            let lead = if at == 0 { "try: " } else { "     " };
-            write!(text, "\n  {lead}{line}")?;
-        }
-        f.write_str(&text)
+/// An invalid command line.
+pub(crate) fn usage(cause: impl std::fmt::Display) -> Failure {
+    Failure {
+        kind: Code::InvalidArgument,
+        ..Failure::new(
+            codes::INVALID_COMMAND_LINE,
+            "read the command line",
+            cause,
+            "run `khactl help` for usage",
+        )
     }
+}
+
+/// Output that could not be written.
+pub(crate) fn unwritten(error: &std::io::Error) -> Failure {
+    let mut failure = Failure::new(
+        codes::OUTPUT_NOT_WRITTEN,
+        "print the result",
+        chain(error),
+        "check that the output file or pipe is writable",
+    );
+    if error.kind() == std::io::ErrorKind::BrokenPipe {
+        failure.kind = Code::Ok;
+    }
+    failure
+}
+
+pub(crate) fn exit_code(failure: &Failure) -> ExitCode {
+    ExitCode::from(Exit::of(failure) as u8)
+}
+
+/// Prints to stderr, as JSON for both machine-readable formats.
+pub(crate) fn print(failure: &Failure, format: Format) {
+    if Exit::of(failure) == Exit::OutputClosed {
+        return;
+    }
+    let text = match format {
+        Format::Table => render(failure),
+        Format::Json | Format::Yaml => {
+            serde_json::to_string(failure).unwrap_or_else(|_| render(failure))
+        }
+    };
+    // A failure to write to stderr cannot be reported.
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
+/// The form for a terminal. `Display` is the form for a log.
+pub(crate) fn render(failure: &Failure) -> String {
+    let lines: Vec<_> = failure.cause.lines().collect();
+    let cause = lines.join("\n  ");
+    let code = code_suffix(&failure.cause, &failure.code);
+    let mut text = if lines.len() > 1 {
+        format!("error: {}{code}:\n  {cause}", failure.context)
+    } else {
+        format!("error: {}: {cause}{code}", failure.context)
+    };
+    for (at, line) in failure.advice.lines().enumerate() {
+        let lead = if at == 0 { "try: " } else { "     " };
+        let _ = write!(text, "\n  {lead}{line}");
+    }
+    text
 }
 
 /// The code in parentheses, to print with `text`. Empty if `text` already shows it, as spec errors do.
@@ -144,8 +110,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_kind_of_failure_has_its_exit_code() {
+        use std::io::ErrorKind::{BrokenPipe, StorageFull};
+        let plain = || Failure::new("KHA1002", "check", "bad", "");
+        for (failure, code) in [
+            (unwritten(&BrokenPipe.into()), 0),
+            (unwritten(&StorageFull.into()), 1),
+            (plain(), 1),
+            (usage("bad"), 2),
+            (plain().timed_out(), 3),
+        ] {
+            assert_eq!(Exit::of(&failure) as u8, code, "{failure}");
+        }
+    }
+
+    #[test]
     fn a_code_is_printed_once() {
-        let shown = |cause: &str| Failure::new("KHA1002", "check", cause, "").to_string();
+        let shown = |cause: &str| render(&Failure::new("KHA1002", "check", cause, ""));
         assert_eq!(shown("bad"), "error: check: bad (KHA1002)");
         assert_eq!(shown("bad (KHA1002)."), "error: check: bad (KHA1002).");
         assert_eq!(shown("a (KHA1002)\nb"), "error: check:\n  a (KHA1002)\n  b");

@@ -20,7 +20,6 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use crate::cli::{Cli, Format};
-use crate::failure::Failure;
 
 /// Runs one command line; what it prints and the exit code are the documented ones.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
@@ -33,8 +32,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     match commands::run(&cli) {
         Ok(code) => code,
         Err(failure) => {
-            failure.print(format);
-            failure.exit_code()
+            failure::print(&failure, format);
+            failure::exit_code(&failure)
         }
     }
 }
@@ -42,9 +41,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn usage(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
     match Format::asked_for(arguments) {
         Some(format) if error.use_stderr() => {
-            let failure = Failure::usage(error.to_string().trim_end());
-            failure.print(format);
-            failure.exit_code()
+            let failure = failure::usage(error.to_string().trim_end());
+            failure::print(&failure, format);
+            failure::exit_code(&failure)
         }
         _ => {
             // A closed pipe is no reason to fail a --help.

@@ -7,7 +7,7 @@ use khactl_errors::{chain, codes};
 use serde::Serialize;
 
 use crate::cli::Format;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 
 /// stdout, in the format that was asked for.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +41,7 @@ pub(crate) fn line(text: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     writeln!(stdout, "{text}")
         .and_then(|()| stdout.flush())
-        .map_err(|error| Failure::unwritten(&error))
+        .map_err(|error| failure::unwritten(&error))
 }
 
 /// A warning on stderr, so that stdout holds only the result.
@@ -56,7 +56,7 @@ pub(crate) fn bytes(data: &[u8]) -> Result<(), Failure> {
     stdout
         .write_all(data)
         .and_then(|()| stdout.flush())
-        .map_err(|error| Failure::unwritten(&error))
+        .map_err(|error| failure::unwritten(&error))
 }
 
 /// A table whose columns are separated only by spaces, so that other tools can split them.

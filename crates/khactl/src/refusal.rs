@@ -1,28 +1,19 @@
 //! Converts a rejected or failed gRPC call into a `Failure`.
 
 use khactl_errors::codes;
-use khactl_proto::v1::Refusal;
-use prost::Message;
 use tonic::{Code, Status};
 
 use crate::connection::Agent;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 
 /// `context` is used if the error has none from the agent.
 pub(crate) fn failure(agent: &Agent, context: &str, status: &Status) -> Failure {
-    let refusal = Refusal::decode(status.details())
-        .ok()
-        .filter(|refusal| !refusal.code.is_empty());
-    if let Some(refusal) = refusal {
-        return Failure {
-            code: refusal.code,
-            context: refusal.doing,
-            cause: refusal.wrong,
-            advice: refusal.advice,
-            exit: match status.code() {
-                Code::DeadlineExceeded => Exit::NotReady,
-                _ => Exit::Failed,
-            },
+    if let Some(refusal) = khactl_proto::refusal(status) {
+        // Of the agent's status codes, only a timeout changes the exit code.
+        let failure = Failure::from_refusal(refusal);
+        return match status.code() {
+            Code::DeadlineExceeded => failure.timed_out(),
+            _ => failure,
         };
     }
     match status.code() {

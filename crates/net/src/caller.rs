@@ -5,9 +5,8 @@ use std::net::SocketAddr;
 use tonic::{Code, Request, Status};
 
 use super::identity::Identity;
-use super::refusal::status;
 use khactl_errors::codes;
-use khactl_proto::v1::Refusal;
+use khactl_proto::{status, v1::Refusal};
 
 /// The other end of the connection that a request came over.
 #[derive(Debug, Clone, Default)]

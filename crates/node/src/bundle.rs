@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 use tonic::transport::Channel;
 
 use crate::config::Config;
-use crate::error::{Context, NodeError, Result};
+use crate::error::{self, Context, Result};
 use crate::link::{CALL_TIMEOUT, call};
 use crate::state::Node;
 use crate::tool;
@@ -64,7 +64,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 async fn fetch(node: &Node, channel: Channel, wanted: &str) -> Result<()> {
     if !digest::is_hex(wanted) {
-        return Err(NodeError::failed(FETCH, "the leader sent no valid digest"));
+        return Err(error::failed(FETCH, "the leader sent no valid digest"));
     }
     if manifest(&node.config, wanted).is_some() {
         return Ok(());
@@ -76,7 +76,7 @@ async fn fetch(node: &Node, channel: Channel, wanted: &str) -> Result<()> {
     .await?
     .manifest;
     if digest::of_bytes(&text) != wanted {
-        return Err(NodeError::failed(
+        return Err(error::failed(
             FETCH,
             "the leader's manifest has another digest",
         ));
@@ -98,9 +98,10 @@ async fn fetch(node: &Node, channel: Channel, wanted: &str) -> Result<()> {
         while offset < entry.size {
             let chunk = tokio::time::timeout(CALL_TIMEOUT, chunks.message())
                 .await
-                .context(FETCH)??;
+                .context(FETCH)?
+                .map_err(|status| error::call_failed(&status))?;
             let chunk =
-                chunk.ok_or_else(|| NodeError::failed(FETCH, format!("{name} is incomplete")))?;
+                chunk.ok_or_else(|| error::failed(FETCH, format!("{name} is incomplete")))?;
             file.write_all(&chunk.data).await.context(FETCH)?;
             offset += chunk.data.len() as u64;
         }

@@ -7,7 +7,7 @@ use khactl_sys::clock::monotonic;
 use serde_json::Value;
 
 use crate::config::Config;
-use crate::error::{NodeError, Result};
+use crate::error::{self, Result};
 use crate::state::Node;
 use crate::tool;
 
@@ -94,7 +94,7 @@ pub(crate) async fn stop_all(config: &Config) -> Result<()> {
         let _ = runc(config, &["delete", "--force", &id]).await;
     }
     match tool::names_in(&root).first() {
-        Some(id) => Err(NodeError::failed(
+        Some(id) => Err(error::failed(
             "stop the containers",
             format!("runc cannot delete {id}; if that persists, reboot this host"),
         )),

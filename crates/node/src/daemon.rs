@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tonic::service::Routes;
 
 use crate::config::Config;
-use crate::error::{Context, NodeError, Result};
+use crate::error::{self, Context, NodeError, Result};
 use crate::service::Service;
 use crate::state::{Node, RESETTING};
 use crate::{reset, runtime};
@@ -55,7 +55,7 @@ fn open(arguments: Arguments) -> Result<(Arc<Node>, UnixSocket)> {
     std::fs::create_dir_all(&config.run_dir).context(action)?;
     let socket = match UnixSocket::bind(&config.socket()) {
         Err(NetError::AlreadyRunning { .. }) => {
-            return Err(NodeError::failed(
+            return Err(error::failed(
                 action,
                 "another khanode is running; stop it first",
             ));
@@ -105,10 +105,7 @@ async fn reset_offline(arguments: Arguments, force: bool, logs: bool) -> ExitCod
             ExitCode::SUCCESS
         }
         Err(error) => {
-            println!(
-                "{}",
-                json!({"refused": {"code": error.code, "doing": error.context, "wrong": error.cause, "advice": error.advice}})
-            );
+            println!("{}", json!({"refused": error}));
             ExitCode::FAILURE
         }
     }

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::credentials::{self, AGENT_CA, AGENT_CERT, AGENT_KEY};
-use crate::error::{Context, NodeError, Result};
+use crate::error::{self, Context, NodeError, Result};
 use crate::link::call;
 use crate::state::{MEMBERSHIP, Membership, Node, RESETTING, parse_desired};
 use crate::{preflight, runtime};
@@ -131,7 +131,10 @@ async fn enrol(
     let (name, configured) = node.config.identity()?;
     let key = credentials::key_or_new(node)?;
     let pin = *token.pin().bytes();
-    let mut client = NodeServiceClient::new(khactl_net::connect_pinned(endpoint, pin).await?);
+    let channel = khactl_net::connect_pinned(endpoint, pin)
+        .await
+        .map_err(|cause| error::dial_failed(&cause))?;
+    let mut client = NodeServiceClient::new(channel);
     let mut request = EnrolNodeRequest {
         token_id: token.id().to_owned(),
         token_secret: token.secret().to_vec().into(),
@@ -183,7 +186,7 @@ fn own_address(configured: Option<IpAddr>, endpoint: &str) -> Result<IpAddr> {
 
 pub(crate) async fn attach(node: &Arc<Node>, name: String, desired: Desired) -> Result<()> {
     if name.is_empty() {
-        return Err(NodeError::failed(CONTEXT, "the request has no name"));
+        return Err(error::failed(CONTEXT, "the request has no name"));
     }
     let mut tasks = node.tasks.lock().await;
     check_available(node, &name, &desired)?;

@@ -26,4 +26,3 @@ mod tool;
 pub mod volumes;
 
 pub use daemon::main;
-pub use error::NodeError;

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::credentials::{self, AGENT_CA, AGENT_CERT, KUBELET_PEM};
-use crate::error::{Context, NodeError, Result};
+use crate::error::{self, Context, NodeError, Result};
 use crate::state::{Contact, Membership, Node, PEERS, parse_desired};
 
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(2 * SYNC_HOLD_MS);
@@ -28,8 +28,10 @@ pub(crate) async fn call<T>(
 ) -> Result<T> {
     let answer = tokio::time::timeout(CALL_TIMEOUT, answer)
         .await
-        .map_err(|_| Status::deadline_exceeded("the member does not answer"))?;
-    Ok(answer?.into_inner())
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("the member does not answer")));
+    answer
+        .map(Response::into_inner)
+        .map_err(|status| error::call_failed(&status))
 }
 
 pub(crate) async fn run(node: Arc<Node>) {
@@ -114,7 +116,8 @@ async fn session(node: &Node, endpoint: &str) -> Result<String> {
         trust.restored_at_ms,
         Some(own),
     )
-    .await?;
+    .await
+    .map_err(|cause| error::dial_failed(&cause))?;
     let mut client = NodeServiceClient::new(channel.clone());
     let mut reports = node.report.subscribe();
     let mut request = NodeSyncRequest::default();
@@ -187,7 +190,7 @@ fn check_successor(known: &Trust, sent: &Trust) -> Result<()> {
     if sent.cluster_id == known.cluster_id && sent.restored_at_ms >= known.restored_at_ms {
         return Ok(());
     }
-    Err(NodeError::failed(
+    Err(error::failed(
         "accept the desired state",
         "it is from another cluster, or from before a restore",
     ))
@@ -221,7 +224,8 @@ async fn renew_agent(node: &Node, endpoint: &str) -> Result<()> {
         desired.trust.restored_at_ms,
         None,
     )
-    .await?;
+    .await
+    .map_err(|cause| error::dial_failed(&cause))?;
     let identity =
         call(NodeServiceClient::new(channel).renew(RenewNodeRequest { name, csr_pem })).await?;
     node.write(AGENT_CERT, &identity.certificate_pem).await?;
@@ -247,7 +251,7 @@ async fn renew_kubelet(
         .certificate_pem;
     // Storing it would restart the kubelet after every call.
     if credentials::kubelet_is_due(&pem, &desired.trust) {
-        return Err(NodeError::failed(
+        return Err(error::failed(
             action,
             "the new certificate is not current; compare the clocks of this node and the members",
         ));

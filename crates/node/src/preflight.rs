@@ -157,7 +157,7 @@ pub(crate) fn refuse_blocking(findings: &[Finding]) -> Result<()> {
         codes::PREFLIGHT_FAILED,
         "make this host a node",
         causes.join("\n"),
-        &advice.join("; "),
+        advice.join("; "),
     ))
 }
 

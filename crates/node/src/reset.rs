@@ -126,7 +126,7 @@ fn check(membership: &Membership, is_member: bool) -> Result<()> {
         codes::NODE_HOST_IN_USE,
         CONTEXT,
         "this host may still be a node of its cluster, and run Pods",
-        &format!(
+        format!(
             "run `khactl remove {}` on a control-plane host first; if it is already removed, use `--force`",
             if readable {
                 membership.name.as_str()

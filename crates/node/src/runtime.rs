@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::credentials::{self, KUBELET_PEM, KUBERNETES_CA};
-use crate::error::{Context, NodeError, Result};
+use crate::error::{self, Context, NodeError, Result};
 use crate::render::{self, Platform};
 use crate::state::{Membership, Node};
 use crate::{bundle, containers, link, preflight, settings, tool};
@@ -188,9 +188,8 @@ impl Runtime {
                 report.healthy = false;
             }
         });
-        let manifest = bundle::manifest(config, &current.bundle_digest).ok_or_else(|| {
-            NodeError::failed("use the node bundle", "some of its files are missing")
-        })?;
+        let manifest = bundle::manifest(config, &current.bundle_digest)
+            .ok_or_else(|| error::failed("use the node bundle", "some of its files are missing"))?;
         let version = |name: &str| {
             manifest
                 .programs
@@ -349,7 +348,7 @@ impl Runtime {
         let (config, desired) = (&self.node.config, &membership.desired);
         let address = desired
             .address
-            .ok_or_else(|| NodeError::failed(action, "this node has no recorded address"))?;
+            .ok_or_else(|| error::failed(action, "this node has no recorded address"))?;
         let interfaces = network::interfaces().context(action)?;
         let Some((interface, _)) = network::interface_of(&interfaces, address) else {
             let advice = "restore the address, or run `khactl join` with a new token";
@@ -504,7 +503,7 @@ impl Runtime {
         );
         Err(NodeError::new(
             codes::NODE_HOST_PROCESS_DOWN,
-            &format!("run {name}"),
+            format!("run {name}"),
             cause,
             &advice,
         ))

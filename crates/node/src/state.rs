@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 use crate::config::Config;
-use crate::error::{Context, NodeError, Result};
+use crate::error::{self, Context, NodeError, Result};
 use crate::tool;
 
 pub(crate) const MEMBERSHIP: &str = "node.json";
@@ -207,7 +207,7 @@ pub(crate) fn parse_desired(json: &[u8]) -> Result<Desired> {
     let action = "read the node's desired state";
     let desired: Desired = serde_json::from_slice(json).context(action)?;
     if desired.trust.cluster_id.is_empty() || desired.trust.agent_ca_pem.is_empty() {
-        return Err(NodeError::failed(action, "it names no cluster or no CA"));
+        return Err(error::failed(action, "it names no cluster or no CA"));
     }
     Ok(desired)
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::error::{Context, NodeError, Result};
+use crate::error::{self, Context, Result};
 
 /// Long enough to import a large image on a slow disk.
 const TIMEOUT: Duration = Duration::from_mins(5);
@@ -29,7 +29,7 @@ pub(crate) async fn run(binary: impl AsRef<OsStr>, args: &[&str]) -> Result<Stri
             "cannot {action}: {}",
             String::from_utf8_lossy(&output.stderr).trim()
         );
-        return Err(NodeError::failed(&action, output.status));
+        return Err(error::failed(&action, output.status));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

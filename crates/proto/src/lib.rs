@@ -1,8 +1,13 @@
-//! Generated wire and log formats, and their conversion into `khactl_model`.
+//! Generated wire and log formats, their conversion into `khactl_model`, and the error that calls return.
 //!
 //! Contains no policy. A message that cannot be converted is rejected with the name of the invalid field.
 
 pub mod entry;
+mod error;
+mod refusal;
+
+pub use error::Error;
+pub use refusal::{refusal, status};
 
 /// khactl's own messages and services (`/proto/khactl/v1`).
 #[allow(unreachable_pub, clippy::pedantic, reason = "generated code")]

@@ -40,12 +40,7 @@ pub(crate) async fn reset(config: Config, force: bool, logs: bool) -> anyhow::Re
     let kept = reset::kept(&config, logs);
     let result = match clean(&config, force, logs).await {
         Ok(()) => json!({ "kept": kept }),
-        Err(error) => json!({ "refused": {
-            "code": error.code,
-            "doing": error.context,
-            "wrong": error.cause,
-            "advice": error.advice,
-        } }),
+        Err(error) => json!({ "refused": error }),
     };
     writeln!(std::io::stdout(), "{result}").context("writing the result")
 }

@@ -157,7 +157,7 @@ async fn record(agent: &Agent, cluster: &Cluster) -> Result<(), AgentError> {
     let refusal = answers.await.into_iter().flatten().next();
     match refusal {
         _ if is_recorded() => Ok(()),
-        Some(r) => Err(AgentError::new(&r.code, r.doing, r.wrong, r.advice)),
+        Some(refusal) => Err(AgentError::from_refusal(refusal)),
         None => Err(AgentError::new(
             codes::NEW_ADDRESS_NOT_RECORDED,
             CONTEXT,

@@ -108,7 +108,7 @@ impl EnrolService {
                 at_ms: received_ms,
                 command: Command::AdmitHost(command.clone()),
             })
-            .map_err(|r| AgentError::new(r.code, CONTEXT, r.wrong, r.advice))?;
+            .map_err(|r| AgentError::refused(CONTEXT, r))?;
         crate::pki::company::check_host(CONTEXT, &dry_run, &request.host_name)?;
         let back = SocketAddr::new(address, khactl_model::AGENT_PORT);
         if !state.hosts.contains_key(&request.host_name) {

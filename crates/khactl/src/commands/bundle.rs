@@ -13,7 +13,7 @@ use khactl_errors::chain;
 
 use crate::cli::{BundleCommand, BundleCreateArgs, BundleImportArgs, Format};
 use crate::commands::new_spec::Bundle;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::output::{Output, table, warn};
 use bar::Bar;
 
@@ -51,7 +51,7 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
             .clone()
             .or_else(|| versions::etcd(&kubernetes, &source));
         let etcd = etcd.ok_or_else(|| {
-            Failure::usage(
+            failure::usage(
                 "--etcd is required, because the directory has no manifest with etcd's version",
             )
         })?;

@@ -3,7 +3,7 @@
 use khactl_errors::codes;
 use serde_json::json;
 
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::output::Output;
 
 pub(super) fn run(given: &str, output: Output) -> Result<(), Failure> {
@@ -11,7 +11,7 @@ pub(super) fn run(given: &str, output: Output) -> Result<(), Failure> {
     let upper = given.trim_matches(['(', ')', ' ']).to_ascii_uppercase();
     let code = format!("KHA{:0>4}", upper.strip_prefix("KHA").unwrap_or(&upper));
     let entry = codes::entries().find(|entry| entry.code == code).ok_or_else(|| {
-        Failure::usage(format!(
+        failure::usage(format!(
             "{given:?} is not an error code of this khactl: codes look like {}, and those of a newer khad need a khactl as new",
             codes::RECOVER_HAS_QUORUM
         ))

@@ -14,7 +14,7 @@ use crate::cli::{DEFAULT_KUBERNETES, Format, InitArgs};
 use crate::commands::new_spec::{self, NewSpec};
 use crate::commands::{backup, bundle, input, operation, spec_file};
 use crate::connection::Agent;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::output::{Output, line, warn};
 use crate::refusal::failure;
 
@@ -98,7 +98,7 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
 
 /// The error for `--vip` with `--endpoint`.
 pub(super) fn not_remote() -> Failure {
-    Failure::usage(
+    failure::usage(
         "--vip cannot be used with --endpoint, because it installs the bundle on this host; run the command on the first host",
     )
 }

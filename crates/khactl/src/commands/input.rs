@@ -48,7 +48,7 @@ pub(super) fn absolute(path: &Path) -> Result<String, Failure> {
         .map_err(|_| unreadable(path, "its name is not UTF-8"))
 }
 
-pub(super) fn unreadable(path: &Path, cause: impl Into<String>) -> Failure {
+pub(super) fn unreadable(path: &Path, cause: impl std::fmt::Display) -> Failure {
     Failure::new(
         codes::INPUT_FILE_UNUSABLE,
         format!("read {}", path.display()),

@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::cli::{CertsCommand, EncryptionCommand, RotateArgs};
 use crate::commands::{input, operation, restart, status};
 use crate::connection::Agent;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::output::{Output, table};
 use crate::refusal::failure;
 use crate::timestamp;
@@ -152,7 +152,7 @@ async fn install(
     output: Output,
 ) -> Result<(), Failure> {
     if names.iter().any(|name| name != Key::Kubernetes.name()) {
-        return Err(Failure::usage(
+        return Err(failure::usage(
             "--certificate applies only to `kubernetes`; rotate the other keys with a separate command",
         ));
     }

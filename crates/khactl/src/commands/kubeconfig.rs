@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::cli::{Format, KubeconfigArgs};
 use crate::connection::Agent;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::output::{Output, bytes};
 use crate::refusal::failure;
 
@@ -38,7 +38,7 @@ pub(super) async fn run(
         }),
     };
     if args.group.as_deref() == Some("") {
-        return Err(Failure::usage("--group needs a name"));
+        return Err(failure::usage("--group needs a name"));
     }
     let answer = agent
         .connect()

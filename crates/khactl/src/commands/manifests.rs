@@ -175,7 +175,7 @@ fn unreadable(context: &str, error: &dyn std::error::Error) -> Failure {
 /// Keeps the exit code meaningful when stdout is closed early, as by `| head`.
 fn conclude(printed: Result<(), Failure>, verdict: Option<Failure>) -> Result<(), Failure> {
     match printed {
-        Err(failure) if failure.exit != Exit::OutputClosed => Err(failure),
+        Err(failure) if Exit::of(&failure) != Exit::OutputClosed => Err(failure),
         _ => verdict.map_or(Ok(()), Err),
     }
 }

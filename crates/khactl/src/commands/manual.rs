@@ -8,13 +8,13 @@ use clap_mangen::Man;
 use khactl_daemons::{khad, khanode, khavip};
 
 use crate::cli::Cli;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 
 /// The manual section for daemons.
 const DAEMON_SECTION: &str = "8";
 
 pub(super) fn run(into: &Path) -> Result<(), Failure> {
-    write(into).map_err(|error| Failure::unwritten(&error))
+    write(into).map_err(|error| failure::unwritten(&error))
 }
 
 /// `khactl.1`, `khad.8`, `khanode.8`, `khavip.8`, and one page for each of their commands that is not hidden.

@@ -12,7 +12,7 @@ use khactl_model::spec::{ClusterSpec, KubernetesVersion, RECOMMENDED_SECURITY};
 use crate::cli::{NewSpecArgs, Vip, requested_minor};
 use crate::commands::bundle::{source, versions};
 use crate::commands::input;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 
 /// Stands for the file name in messages.
 pub(super) const FILE: &str = "generated spec";
@@ -45,7 +45,7 @@ pub(super) fn generate(
 ) -> Result<NewSpec, Failure> {
     let ipv4 = vips.iter().filter(|vip| vip.address().is_ipv4()).count();
     if ipv4 > 1 || vips.len() - ipv4 > 1 {
-        return Err(Failure::usage(
+        return Err(failure::usage(
             "--vip accepts at most one IPv4 and one IPv6 address",
         ));
     }

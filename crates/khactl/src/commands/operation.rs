@@ -49,7 +49,7 @@ pub(super) async fn follow_until(
                 Ok(())
             } {
                 // The reader has closed the pipe (`| grep -q`). Keep following, so that the exit code reflects the outcome.
-                Err(failure) if failure.exit == Exit::OutputClosed => output_open = false,
+                Err(failure) if Exit::of(&failure) == Exit::OutputClosed => output_open = false,
                 shown => shown?,
             }
             if progress.state() == State::Done {
@@ -79,6 +79,6 @@ pub(super) async fn follow_until(
                  command to follow it"
             ),
         )
-        .not_ready()),
+        .timed_out()),
     }
 }

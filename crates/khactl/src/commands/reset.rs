@@ -15,7 +15,7 @@ use tokio::process::Command;
 use crate::cli::{ResetArgs, SOCKET};
 use crate::commands::confirmation::confirm;
 use crate::connection::Agent;
-use crate::failure::{Exit, Failure};
+use crate::failure::{self, Failure};
 use crate::output::Output;
 use crate::refusal::failure;
 use crate::timespan;
@@ -37,20 +37,12 @@ struct Cleaned {
 #[serde(untagged)]
 enum OfflineResult {
     Cleaned(Cleaned),
-    Refused { refused: Refusal },
-}
-
-#[derive(Debug, Deserialize)]
-struct Refusal {
-    code: String,
-    doing: String,
-    wrong: String,
-    advice: String,
+    Refused { refused: Failure },
 }
 
 pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Result<(), Failure> {
     let Agent::Socket(socket) = agent else {
-        return Err(Failure::usage(
+        return Err(failure::usage(
             "reset works only on the local host: omit --endpoint",
         ));
     };
@@ -106,7 +98,7 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
                 ),
                 "check khad's log (journalctl -u khad), then rerun the command to resume",
             )
-            .not_ready()
+            .timed_out()
         })??;
     output.show(&cleaned, || {
         format!(
@@ -230,13 +222,7 @@ fn parse_result(finished: &ProcessOutput) -> Option<Result<Cleaned, Failure>> {
         .rfind(|line| !line.is_empty())?;
     match serde_json::from_slice(last).ok()? {
         OfflineResult::Cleaned(cleaned) => Some(Ok(cleaned)),
-        OfflineResult::Refused { refused } => Some(Err(Failure {
-            code: refused.code,
-            context: refused.doing,
-            cause: refused.wrong,
-            advice: refused.advice,
-            exit: Exit::Failed,
-        })),
+        OfflineResult::Refused { refused } => Some(Err(refused)),
     }
 }
 

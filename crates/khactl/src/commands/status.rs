@@ -12,7 +12,7 @@ use khactl_proto::v1::StatusRequest;
 
 use crate::cli::{Format, StatusArgs};
 use crate::connection::Agent;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::output::{Output, line};
 use crate::refusal::failure;
 use crate::timestamp;
@@ -37,8 +37,8 @@ pub(super) async fn run(agent: &Agent, args: &StatusArgs, output: Output) -> Res
             Ok(json) if output.is_live() => redraw(&page_of(&json)?)?,
             Ok(json) => show(&json, output)?,
             // Keep watching: the user may be waiting for the agent to restart.
-            Err(failure) if output.is_live() => redraw(&failure.to_string())?,
-            Err(failure) => failure.print(output.format),
+            Err(failure) if output.is_live() => redraw(&failure::render(&failure))?,
+            Err(failure) => failure::print(&failure, output.format),
         }
     }
 }
@@ -86,7 +86,7 @@ fn redraw(page: &str) -> Result<(), Failure> {
     stdout
         .write_all(screen.as_bytes())
         .and_then(|()| stdout.flush())
-        .map_err(|error| Failure::unwritten(&error))
+        .map_err(|error| failure::unwritten(&error))
 }
 
 fn unparsable(error: &serde_json::Error) -> Failure {

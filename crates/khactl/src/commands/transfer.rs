@@ -98,7 +98,7 @@ fn timed_out(messages: &Messages, waited: Duration) -> Failure {
         format!("no response within {} ms", waited.as_millis()),
         "`khactl status` shows the current VIP holder and leader",
     )
-    .not_ready()
+    .timed_out()
 }
 
 fn render(messages: &Messages, shown: &Transferred) -> String {

@@ -83,7 +83,7 @@ fn check_storable(state: &ClusterState, name: &str, package: &Package) -> Result
     });
     outcome
         .map(drop)
-        .map_err(|refused| AgentError::new(refused.code, CONTEXT, refused.wrong, refused.advice))
+        .map_err(|refused| AgentError::refused(CONTEXT, refused))
 }
 
 fn message(found: ObjectPreview, with_diff: bool) -> v1::PreviewManifestsResponse {

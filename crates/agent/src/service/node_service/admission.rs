@@ -48,7 +48,7 @@ pub(super) async fn admit(
     let key_pin = issue::key_pin(&request.csr_pem)?;
     let is_new = state
         .check_node_admission(&token.id, name, address, &key_pin, time::wall_ms())
-        .map_err(|r| AgentError::new(r.code, CONTEXT, r.wrong, r.advice))?;
+        .map_err(|r| AgentError::refused(CONTEXT, r))?;
     let settings = node_config(spec, &request.arch).await?;
     if token.host_name.is_none()
         && !state.nodes.records.contains_key(name)

@@ -9,7 +9,7 @@ use khactl_proto::v1::ListBackupsRequest;
 use super::{failed, parse_answer, source};
 use crate::cli::BackupListArgs;
 use crate::connection::Agent;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::output::{Output, table};
 use crate::refusal::failure;
 use crate::timestamp;
@@ -40,7 +40,7 @@ pub(super) async fn run(
 async fn read(location: &str, args: &BackupListArgs) -> Result<Vec<Listing>, Failure> {
     if Path::new(location).is_file() {
         let cause = format!("{location} is a file: `khactl backup show` describes an archive");
-        return Err(Failure::usage(cause));
+        return Err(failure::usage(cause));
     }
     let target = source::open(location, &args.s3)?;
     let clusters = source::clusters(&*target, args.cluster.as_deref()).await;

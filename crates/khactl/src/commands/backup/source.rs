@@ -11,7 +11,7 @@ use khactl_proto::v1::S3Access;
 use super::failed;
 use crate::cli::S3Args;
 use crate::commands::input;
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 
 const VARIABLES: [&str; 3] = [
     "AWS_ACCESS_KEY_ID",
@@ -23,7 +23,7 @@ const VARIABLES: [&str; 3] = [
 pub(super) fn is_s3(source: &str) -> Result<bool, Failure> {
     match source.split_once("://") {
         Some(("s3", _)) => Ok(true),
-        Some(_) => Err(Failure::usage(
+        Some(_) => Err(failure::usage(
             "a source is a path or s3://BUCKET/PREFIX; pass a service's URL with --s3-endpoint",
         )),
         None => Ok(false),

@@ -8,7 +8,7 @@ use khactl_lab::{CLIENT, Lab, LabName, LabStatus};
 use super::cluster::KUBECONFIG;
 use super::failed;
 use crate::cli::{LabCutArgs, LabExecArgs, LabHostArgs, LabName as LabNameArgs};
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 use crate::output::{Output, line, table};
 
 pub(super) fn status(lab: &LabNameArgs, output: Output) -> Result<(), Failure> {
@@ -73,7 +73,7 @@ pub(super) fn exec(args: &LabExecArgs) -> Result<ExitCode, Failure> {
     let context = failed("run a command in the lab");
     let lab = Lab::open(&args.lab.name).map_err(&context)?;
     let Some((binary, arguments)) = args.command.split_first() else {
-        return Err(Failure::usage("there is no command after --"));
+        return Err(failure::usage("there is no command after --"));
     };
     let mut command = lab
         .exec(&args.host, &binary.to_string_lossy())

@@ -107,7 +107,7 @@ async fn list(api: &mut Api) -> Result<BTreeSet<String>, Failure> {
                 cause,
                 "check that the API responds: kubectl get --raw /readyz",
             )
-            .not_ready());
+            .timed_out());
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use khactl_errors::codes;
 use khactl_lab::measure::{micros, now_us};
 
-use crate::failure::Failure;
+use crate::failure::{self, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Prints to stderr, because stdout is reserved for results.
 pub(super) fn print_progress(text: &str) -> Result<(), Failure> {
     use std::io::Write as _;
-    writeln!(std::io::stderr(), "{text}").map_err(|error| Failure::unwritten(&error))
+    writeln!(std::io::stderr(), "{text}").map_err(|error| failure::unwritten(&error))
 }
 
 pub(super) fn wait<T>(
@@ -33,7 +33,7 @@ pub(super) fn wait<T>(
                 format!("timed out after {} s", within.as_secs()),
                 "khactl lab exec cp1 -- khactl status shows what is wrong",
             )
-            .not_ready());
+            .timed_out());
         }
         thread::sleep(POLL_INTERVAL);
     }

@@ -169,7 +169,7 @@ fn timed_out(context: &str, set: &SetStatus, timeout: Duration) -> Failure {
     );
     let advice =
         format!("the leader keeps trying; see `khactl manifests list {name}` and `khactl status`");
-    Failure::new(codes::MANIFESTS_TIMED_OUT, context, cause, advice).not_ready()
+    Failure::new(codes::MANIFESTS_TIMED_OUT, context, cause, advice).timed_out()
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Refusals on the wire: a gRPC status whose details are an encoded `Refusal`.
 
-use khactl_proto::v1::Refusal;
 use prost::Message;
 use tonic::{Code, Status};
+
+use crate::v1::Refusal;
 
 /// Details and message travel in trailers, which HTTP/2 peers cap at 16 KiB in all; base64
 /// makes the details a third larger.
