@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 pub enum BalancerError {
     /// A listener could not be opened; it is tried again every second.
     #[error(
-        "listening on {address} failed, retrying: check with `ss -ltnp` whether another process uses the port"
+        "listening on {address} failed, retrying; check with `ss -ltnp` whether another process uses the port"
     )]
     Listen {
         address: SocketAddr,

@@ -1,6 +1,9 @@
-//! What every crate needs to report an error: the registry of codes, and the text of a chain of causes.
+//! What every crate needs to report an error: the registry of codes, quotations of other programs, and the text of a chain of causes.
 
 pub mod codes;
+mod quoted;
+
+pub use quoted::{Phrase, Quoted};
 
 /// A number with the words that agree with it: `1 host is`, `2 hosts are`.
 pub fn counted<N>(count: N, one: &str, many: &str) -> String

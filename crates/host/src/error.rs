@@ -42,7 +42,7 @@ pub enum HostError {
     NotADirectory { path: PathBuf },
     /// A system user could not be created.
     #[error(
-        "creating the system user {name} failed: {output}; create it manually: useradd --system --no-create-home --shell /usr/sbin/nologin --user-group {name}"
+        "creating the system user {name} failed (create it manually: useradd --system --no-create-home --shell /usr/sbin/nologin --user-group {name}): {output}"
     )]
     CreateUser {
         name: String,

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use khactl_errors::{Phrase, Quoted};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::error::HostError;
@@ -113,16 +114,17 @@ fn create(name: &str) -> Result<SystemUser, HostError> {
         let text = String::from_utf8_lossy(&output.stderr)
             .trim()
             .replace('\n', "; ");
+        let quoted = Quoted::new(Phrase::Exit(output.status), &text);
         let created = output.status.success();
         if khactl_sys::clock::monotonic() > deadline {
-            return Err(fail(format!("{text} (it does not appear in {PASSWD})")));
+            return Err(fail(format!("it does not appear in {PASSWD}: {quoted}")));
         }
         if created {
             continue;
         }
         // If another `useradd` holds its lock, polling is the only way to wait.
         if !text.contains("lock") {
-            return Err(fail(text));
+            return Err(fail(quoted.to_string()));
         }
         std::thread::sleep(Duration::from_millis(100));
     }

@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use khactl_errors::{Phrase, Quoted};
+
 use crate::error::{self, Context, Result};
 
 /// Long enough to import a large image on a slow disk.
@@ -25,10 +27,12 @@ pub(crate) async fn run(binary: impl AsRef<OsStr>, args: &[&str]) -> Result<Stri
         .context(&action)?
         .context(&action)?;
     if !output.status.success() {
-        tracing::warn!(
-            "cannot {action}: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
+        // Logs are redacted line by line.
+        let stderr = String::from_utf8_lossy(&output.stderr)
+            .trim()
+            .replace('\n', "; ");
+        let stderr = Quoted::new(Phrase::Exit(output.status), stderr);
+        tracing::warn!("cannot {action}: {stderr}");
         return Err(error::failed(&action, output.status));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())

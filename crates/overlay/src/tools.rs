@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use khactl_errors::{Phrase, Quoted};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
@@ -51,12 +52,10 @@ async fn output(binary: &str, arguments: &str, input: &str) -> io::Result<String
         return written.map(|()| String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(
-        stderr
-            .lines()
-            .next()
-            .map_or_else(|| output.status.to_string(), str::to_owned),
-    ))
+    Err(io::Error::other(match stderr.lines().next() {
+        Some(line) => Quoted::new(Phrase::Exit(output.status), line).to_string(),
+        None => output.status.to_string(),
+    }))
 }
 
 /// Netlink calls wait for kernel locks, and must not hold up khanode's only thread.
@@ -92,5 +91,19 @@ pub(crate) fn remove_file(path: &Path) -> io::Result<bool> {
         result => result
             .map(|()| true)
             .map_err(context(&path.to_string_lossy())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn the_error_output_of_a_command_is_quoted() {
+        for (script, message) in [
+            ("echo wombat >&2; exit 3", "sh: exit status: 3: wombat"),
+            ("exit 3", "sh: exit status: 3"),
+        ] {
+            let error = super::run("sh", "", script).await.unwrap_err();
+            assert_eq!(error.to_string(), message);
+        }
     }
 }

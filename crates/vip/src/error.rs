@@ -104,15 +104,15 @@ pub enum VipError {
     )]
     NftNotPermitted {
         /// The error output of `nft`.
-        reason: String,
+        reason: khactl_errors::Quoted,
     },
     #[error(
-        "nftables rejected the gate's rules: {reason}; Linux 5.16 or later is required, with \
-         `netdev` chains at ingress and egress"
+        "nftables rejected the gate's rules (Linux 5.16 or later is required, with \
+         `netdev` chains at ingress and egress): {reason}"
     )]
     NftRefused {
         /// The error output of `nft`.
-        reason: String,
+        reason: khactl_errors::Quoted,
     },
     #[error("an nftables operation for the gate failed")]
     Nft {

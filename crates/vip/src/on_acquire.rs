@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use khactl_errors::codes;
+use khactl_errors::{Phrase, Quoted, codes};
 use khactl_proto::v1;
 use tokio::sync::watch;
 
@@ -133,9 +133,10 @@ impl Runner {
             let mut output = Vec::new();
             let failure = attempt::run(&job, &mut output).await.err();
             if let Some(failure) = &failure {
-                // `plan::redact` cuts the line after this phrase, so the output must not span lines.
+                // Logs are redacted line by line, so the output must not span lines.
                 let output = String::from_utf8_lossy(&output);
-                tracing::warn!("vip.onAcquire failed ({failure}); the command printed: {output:?}");
+                let output = Quoted::new(Phrase::CommandPrinted, format!("{output:?}"));
+                tracing::warn!("vip.onAcquire failed ({failure}); {output}");
             } else if !succeeded {
                 tracing::info!("vip.onAcquire succeeded");
             }

@@ -63,6 +63,21 @@ fn the_sources_use_every_code_and_only_by_its_name() {
     assert!(unused.is_empty(), "{unused:?}");
 }
 
+/// Redaction would drop khactl's own words after such a phrase.
+#[test]
+fn only_quoted_prints_a_phrase_that_starts_a_quotation() {
+    let sources = shipped_sources();
+    let cut: Vec<_> = sources
+        .lines()
+        .filter(|line| {
+            let kept = khactl_plan::redact::without_quote(line);
+            // One phrase is the name of a struct's field.
+            kept != *line && !kept.ends_with("yaml") && !line.trim_start().starts_with("//")
+        })
+        .collect();
+    assert!(cut.is_empty(), "reword, or use `Quoted`: {cut:#?}");
+}
+
 #[test]
 fn every_code_that_a_text_names_is_registered_once() {
     assert!(numbers("KHA0001, KHA12 and KHA12345").eq(["KHA0001"]));

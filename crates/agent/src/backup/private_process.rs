@@ -1,13 +1,13 @@
 //! A short-lived process of a restore, a recovery or a drill. It runs as its component's user, and never outlives khad.
 
-use khactl_errors::{chain, codes};
+use khactl_errors::{Phrase, Quoted, chain, codes};
 use khactl_host::bundle::{Bundle, DigestCache};
 use khactl_host::files::Owner;
 use khactl_model::spec::ValidSpec;
 use rustix::process::{Pid, Signal, kill_process};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
@@ -97,8 +97,11 @@ impl PrivateProcess {
     pub(super) async fn finish(mut self) -> Result<String, AgentError> {
         match self.child.wait().await {
             Ok(status) if status.success() => Ok(self.output()),
-            Ok(status) => Err(self.failed(&status.to_string())),
-            Err(error) => Err(self.failed(&error.to_string())),
+            Ok(status) => Err(self.exited(status)),
+            Err(error) => {
+                let log = Quoted::lines(Phrase::CommandPrinted, &self.log_excerpt());
+                Err(self.error(format!("failed: {error}; {log}")))
+            }
         }
     }
 
@@ -117,10 +120,12 @@ impl PrivateProcess {
                 return Ok(());
             };
             if let Ok(Some(status)) = self.child.try_wait() {
-                return Err(self.failed(&status.to_string()));
+                return Err(self.exited(status));
             }
             if khactl_sys::clock::boottime() >= deadline {
-                return Err(self.failed(&format!("not ready after {} s: {why}", limit.as_secs())));
+                let seconds = limit.as_secs();
+                let why = Quoted::new(Phrase::NotReady { seconds }, why);
+                return Err(self.error(why.with_lines(&self.log_excerpt())));
             }
             time::pause(POLL_EVERY).await;
         }
@@ -147,15 +152,23 @@ impl PrivateProcess {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    fn failed(&self, how: &str) -> AgentError {
-        let output = self.output();
-        let mut lines = vec![format!("{} failed: {how}", self.name)];
-        lines.extend(telling_lines(&output).map(|line| line.chars().take(500).collect()));
+    fn log_excerpt(&self) -> Vec<String> {
+        telling_lines(&self.output())
+            .map(|line| line.chars().take(500).collect())
+            .collect()
+    }
+
+    fn exited(&self, status: ExitStatus) -> AgentError {
+        let log = Quoted::lines(Phrase::Exit(status), &self.log_excerpt());
+        self.error(format!("failed: {log}"))
+    }
+
+    fn error(&self, outcome: impl std::fmt::Display) -> AgentError {
         let advice = "check this host's memory and disk space, and that the bundle matches the backup's versions";
         AgentError::new(
             codes::PRIVATE_PROCESS_FAILED,
             format!("run a private {}", self.name),
-            lines.join("\n"),
+            format!("{} {outcome}", self.name),
             advice,
         )
     }

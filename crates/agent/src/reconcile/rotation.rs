@@ -1,6 +1,7 @@
 //! Executes, on the leader, the rotation steps that need keys or the Kubernetes API. Each step can be restarted from its beginning.
 
 use futures::{StreamExt, stream};
+use khactl_errors::{Phrase, Quoted};
 use khactl_kube::rotation;
 use khactl_model::command::{Advance, Command, KeyCommand, OperationKind};
 use khactl_model::state::{
@@ -171,15 +172,16 @@ async fn run_with_retries(
             return halt(
                 "",
                 format!(
-                    "the step {} has failed, and no key was dropped: {why}",
-                    task.name()
+                    "the step {} {}",
+                    task.name(),
+                    Quoted::new(Phrase::RotationFailed, why)
                 ),
             );
         }
         member
             .views
             .rotation_task
-            .send_replace(format!("retrying: {why}"));
+            .send_replace(Quoted::new(Phrase::Retrying, why).to_string());
         time::pause(RETRY_INTERVAL).await;
     }
 }
@@ -274,7 +276,8 @@ async fn reencrypt(member: &Member, actor: &str) -> Result<(), String> {
                 // Usually the Secret was deleted meanwhile. The next scan confirms that.
                 Err(error) if error.code() == Some(404) => Ok(Some((secret, error.to_string()))),
                 Err(error) => Err(format!(
-                    "Secret {secret}, stored under the key {key}, cannot be rewritten: {error}"
+                    "Secret {secret}, stored under the key {key}, {}",
+                    Quoted::new(Phrase::NotRewritten, error)
                 )),
             }
         };

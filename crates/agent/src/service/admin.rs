@@ -7,7 +7,7 @@ use khactl_proto::v1::{self, admin_server::Admin};
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-use tokio_stream::{Stream, wrappers::ReceiverStream};
+use tokio_stream::{Stream, StreamExt, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
 use super::{access, tokens};
@@ -54,9 +54,11 @@ impl AdminService {
         })
     }
 
-    /// Runs an operation to completion and streams its progress. The operation continues if the caller disconnects.
+    /// Runs an operation to completion and streams its progress. The operation continues if the caller disconnects. Its progress
+    /// and its error can quote a component, so they are redacted unless the caller is an admin.
     pub(super) fn spawn_operation<F>(
         &self,
+        caller: &net::Caller,
         name: &'static str,
         run: impl FnOnce(Arc<Agent>, ProgressSender) -> F,
     ) -> Response<ProgressStream>
@@ -75,7 +77,21 @@ impl AdminService {
                 () = stopping => {}
             }
         });
-        Response::new(Box::pin(ReceiverStream::new(receiver)))
+        let stream = ReceiverStream::new(receiver);
+        let Some(redactor) = access::redactor(&self.agent, caller) else {
+            return Response::new(Box::pin(stream));
+        };
+        Response::new(Box::pin(stream.map(move |item| match item {
+            Ok(progress) => Ok(v1::Progress {
+                text: redactor.text(&progress.text),
+                ..progress
+            }),
+            Err(status) => {
+                let mut error = AgentError::from_status(name, &status);
+                error.cause = redactor.text(&error.cause);
+                Err(error.into())
+            }
+        })))
     }
 
     /// The caller's name in the audit log.
@@ -130,11 +146,14 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::InitRequest>,
     ) -> Result<Response<Self::InitStream>, Status> {
+        let caller = net::caller(&request);
         let actor = self.actor(&request);
         let request = request.into_inner();
-        Ok(self.spawn_operation("init", |agent, sender| async move {
-            Box::pin(init::run(&agent, &actor, &request, None, &sender)).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "init", |agent, sender| async move {
+                Box::pin(init::run(&agent, &actor, &request, None, &sender)).await
+            }),
+        )
     }
 
     type JoinStream = ProgressStream;
@@ -143,10 +162,13 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<Self::JoinStream>, Status> {
+        let caller = net::caller(&request);
         let request = request.into_inner();
-        Ok(self.spawn_operation("join", |agent, sender| async move {
-            join::run(&agent, &request, &sender).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "join", |agent, sender| async move {
+                join::run(&agent, &request, &sender).await
+            }),
+        )
     }
 
     type RemoveStream = ProgressStream;
@@ -155,11 +177,14 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RemoveHostRequest>,
     ) -> Result<Response<Self::RemoveStream>, Status> {
+        let caller = net::caller(&request);
         let actor = self.actor(&request);
         let request = request.into_inner();
-        Ok(self.spawn_operation("remove", |agent, sender| async move {
-            remove::run(&agent, &actor, &request, &sender).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "remove", |agent, sender| async move {
+                remove::run(&agent, &actor, &request, &sender).await
+            }),
+        )
     }
 
     type LeaveStream = ProgressStream;
@@ -168,11 +193,14 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::LeaveRequest>,
     ) -> Result<Response<Self::LeaveStream>, Status> {
+        let caller = net::caller(&request);
         let actor = self.actor(&request);
         let request = request.into_inner();
-        Ok(self.spawn_operation("leave", |agent, sender| async move {
-            leave::run(&agent, &actor, &request, &sender).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "leave", |agent, sender| async move {
+                leave::run(&agent, &actor, &request, &sender).await
+            }),
+        )
     }
 
     type RecoverStream = ProgressStream;
@@ -181,10 +209,13 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RecoverRequest>,
     ) -> Result<Response<Self::RecoverStream>, Status> {
+        let caller = net::caller(&request);
         let actor = self.actor(&request);
-        Ok(self.spawn_operation("recover", |agent, sender| async move {
-            recover::run(&agent, &actor, &sender).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "recover", |agent, sender| async move {
+                recover::run(&agent, &actor, &sender).await
+            }),
+        )
     }
 
     async fn reset(
@@ -309,7 +340,7 @@ impl Admin for AdminService {
         let (caller, member) = (net::caller(&request), self.member(restart::CONTEXT)?);
         let request = request.into_inner();
         Ok(
-            self.spawn_operation_for(&caller, "restart", |_, sender| async move {
+            self.spawn_operation(&caller, "restart", |_, sender| async move {
                 restart::run(&member, &actor, &request, &sender).await
             }),
         )

@@ -57,10 +57,13 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::RestoreRequest>,
     ) -> Result<Response<Self::RestoreStream>, Status> {
+        let caller = net::caller(&request);
         let (actor, request) = (self.actor(&request), request.into_inner());
-        Ok(self.spawn_operation("restore", |agent, sender| async move {
-            restore::run(&agent, &actor, &request, false, &sender).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "restore", |agent, sender| async move {
+                restore::run(&agent, &actor, &request, false, &sender).await
+            }),
+        )
     }
 
     type RehearseStream = ProgressStream;
@@ -69,10 +72,13 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::RestoreRequest>,
     ) -> Result<Response<Self::RehearseStream>, Status> {
+        let caller = net::caller(&request);
         let (actor, request) = (self.actor(&request), request.into_inner());
-        Ok(self.spawn_operation("restore", |agent, sender| async move {
-            restore::run(&agent, &actor, &request, true, &sender).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "restore", |agent, sender| async move {
+                restore::run(&agent, &actor, &request, true, &sender).await
+            }),
+        )
     }
 
     type DrillStream = ProgressStream;
@@ -84,7 +90,7 @@ impl Backups for AdminService {
         let caller = net::caller(&request);
         let (member, target) = (self.member(drill::CONTEXT)?, request.into_inner().target);
         Ok(
-            self.spawn_operation_for(&caller, "drill", |agent: Arc<_>, sender| async move {
+            self.spawn_operation(&caller, "drill", |agent: Arc<_>, sender| async move {
                 Box::pin(backup::drill(&agent, &member, &target, &sender)).await
             }),
         )

@@ -18,7 +18,7 @@ impl Hosts for AdminService {
         let (actor, member) = (self.actor(&request), self.member(reboot::CONTEXT)?);
         let caller = net::caller(&request);
         Ok(
-            self.spawn_operation_for(&caller, "reboot", |_, sender| async move {
+            self.spawn_operation(&caller, "reboot", |_, sender| async move {
                 reboot::run(&member, &actor, request.get_ref(), &sender).await
             }),
         )
@@ -33,7 +33,7 @@ impl Hosts for AdminService {
         let (actor, member) = (self.actor(&request), self.member(drain::CONTEXT)?);
         let caller = net::caller(&request);
         Ok(
-            self.spawn_operation_for(&caller, "maintenance", |_, sender| async move {
+            self.spawn_operation(&caller, "maintenance", |_, sender| async move {
                 drain::set_maintenance(&member, &actor, request.get_ref(), &sender).await
             }),
         )

@@ -4,6 +4,7 @@ use khactl_proto::v1::{self, keys_server::Keys};
 use tonic::{Request, Response, Status};
 
 use super::admin::{AdminService, ProgressStream};
+use crate::net;
 use crate::operation::rotate::{self, CONTEXT};
 use crate::operation::{company_ca, init};
 use crate::status::encryption;
@@ -16,10 +17,13 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::RotateRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
+        let caller = net::caller(&request);
         let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        Ok(self.spawn_operation("rotate", |agent, sender| async move {
-            rotate::run(&agent, &member, &actor, request.get_ref(), &sender).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "rotate", |agent, sender| async move {
+                rotate::run(&agent, &member, &actor, request.get_ref(), &sender).await
+            }),
+        )
     }
 
     async fn request_ca(
@@ -38,10 +42,13 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::InstallCaRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
+        let caller = net::caller(&request);
         let (actor, member) = (self.actor(&request), self.member(company_ca::INSTALL)?);
-        Ok(self.spawn_operation("rotate", |_, sender| async move {
-            company_ca::install(&member, &actor, request.get_ref(), &sender).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "rotate", |_, sender| async move {
+                company_ca::install(&member, &actor, request.get_ref(), &sender).await
+            }),
+        )
     }
 
     type InitWithCaStream = ProgressStream;
@@ -50,6 +57,7 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::InitWithCaRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
+        let caller = net::caller(&request);
         let actor = self.actor(&request);
         let v1::InitWithCaRequest {
             spec_yaml,
@@ -63,10 +71,12 @@ impl Keys for AdminService {
             file,
             ..Default::default()
         };
-        Ok(self.spawn_operation("init", |agent, sender| async move {
-            let ca = Some((chain_pem.as_str(), key_pem.as_str()));
-            Box::pin(init::run(&agent, &actor, &request, ca, &sender)).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "init", |agent, sender| async move {
+                let ca = Some((chain_pem.as_str(), key_pem.as_str()));
+                Box::pin(init::run(&agent, &actor, &request, ca, &sender)).await
+            }),
+        )
     }
 
     type ResumeStream = ProgressStream;
@@ -75,10 +85,13 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::ResumeRotationRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
+        let caller = net::caller(&request);
         let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        Ok(self.spawn_operation("resume", |_, sender| async move {
-            rotate::resume(&member, &actor, request.get_ref().drop, &sender).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "resume", |_, sender| async move {
+                rotate::resume(&member, &actor, request.get_ref().drop, &sender).await
+            }),
+        )
     }
 
     type RenewStream = ProgressStream;
@@ -88,11 +101,11 @@ impl Keys for AdminService {
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        Ok(self.spawn_operation_for(
-            &crate::net::caller(&request),
-            "renew",
-            |_, sender| async move { rotate::renew(&member, &actor, &sender).await },
-        ))
+        Ok(
+            self.spawn_operation(&net::caller(&request), "renew", |_, sender| async move {
+                rotate::renew(&member, &actor, &sender).await
+            }),
+        )
     }
 
     async fn encryption(

@@ -14,7 +14,7 @@ impl AdminService {
         let (context, kind, _) = maintenance::describe(&work);
         let (actor, member) = (access::actor(&self.agent, caller), self.member(context)?);
         Ok(
-            self.spawn_operation_for(caller, kind.as_str(), |_, sender| async move {
+            self.spawn_operation(caller, kind.as_str(), |_, sender| async move {
                 maintenance::run(&member, &actor, &work, &sender).await
             }),
         )

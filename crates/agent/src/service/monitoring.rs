@@ -9,10 +9,9 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use super::access::{self, Level};
-use super::admin::{AdminService, ProgressStream};
+use super::admin::AdminService;
 use crate::error::AgentError;
 use crate::net::Caller;
-use crate::operation::ProgressSender;
 use crate::state::agent::Agent;
 use crate::state::monitoring::Monitoring;
 use crate::status::logs::{self, LogStream};
@@ -45,37 +44,6 @@ impl monitoring_server::Monitoring for AdminService {
 }
 
 impl AdminService {
-    /// Like `spawn_operation`, for a call that is open to operators: its progress and its error can quote a component.
-    pub(super) fn spawn_operation_for<F>(
-        &self,
-        caller: &Caller,
-        name: &'static str,
-        run: impl FnOnce(Arc<Agent>, ProgressSender) -> F,
-    ) -> Response<ProgressStream>
-    where
-        F: Future<Output = Result<(), AgentError>> + Send + 'static,
-    {
-        let response = self.spawn_operation(name, run);
-        let Some(redactor) = access::redactor(&self.agent, caller) else {
-            return response;
-        };
-        let redacted = response.into_inner().map(move |item| match item {
-            Ok(progress) => Ok(v1::Progress {
-                text: redactor.text(&progress.text),
-                ..progress
-            }),
-            Err(status) => {
-                let error = AgentError::from_status(name, &status);
-                Err(AgentError {
-                    cause: redactor.text(&error.cause),
-                    ..error
-                }
-                .into())
-            }
-        });
-        Response::new(Box::pin(redacted))
-    }
-
     /// A component's log on this host or another one.
     pub(super) async fn log_stream(
         &self,

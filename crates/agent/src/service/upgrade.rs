@@ -4,6 +4,7 @@ use khactl_proto::v1::{self, upgrades_server::Upgrades};
 use tonic::{Request, Response, Status};
 
 use super::admin::{AdminService, ProgressStream};
+use crate::net;
 use crate::operation::upgrade::{self, CONTEXT};
 
 #[tonic::async_trait]
@@ -23,17 +24,20 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
+        let caller = net::caller(&request);
         let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        Ok(self.spawn_operation("apply", |agent, sender| async move {
-            Box::pin(upgrade::apply(
-                &agent,
-                &member,
-                &actor,
-                request.get_ref(),
-                &sender,
-            ))
-            .await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "apply", |agent, sender| async move {
+                Box::pin(upgrade::apply(
+                    &agent,
+                    &member,
+                    &actor,
+                    request.get_ref(),
+                    &sender,
+                ))
+                .await
+            }),
+        )
     }
 
     type RollBackStream = ProgressStream;
@@ -42,10 +46,13 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::RollBackUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
+        let caller = net::caller(&request);
         let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        Ok(self.spawn_operation("roll_back", |_, sender| async move {
-            upgrade::roll_back(&member, &actor, &sender).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "roll_back", |_, sender| async move {
+                upgrade::roll_back(&member, &actor, &sender).await
+            }),
+        )
     }
 
     type FinalizeStream = ProgressStream;
@@ -54,10 +61,13 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
+        let caller = net::caller(&request);
         let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        Ok(self.spawn_operation("finalize", |_, sender| async move {
-            let allowed = request.get_ref().allow_removed_apis.unwrap_or(true);
-            Box::pin(upgrade::finalize(&member, &actor, allowed, &sender)).await
-        }))
+        Ok(
+            self.spawn_operation(&caller, "finalize", |_, sender| async move {
+                let allowed = request.get_ref().allow_removed_apis.unwrap_or(true);
+                Box::pin(upgrade::finalize(&member, &actor, allowed, &sender)).await
+            }),
+        )
     }
 }

@@ -1,6 +1,6 @@
 //! `khactl status` tries a write. Components can pass every probe while a webhook or etcd refuses all writes.
 
-use khactl_errors::codes;
+use khactl_errors::{Phrase, Quoted, codes};
 use khactl_kube::ApiError;
 use khactl_model::status::Problem;
 use khactl_plan::monitoring::causes;
@@ -58,7 +58,7 @@ pub(super) async fn complete(member: &Member, json: String) -> String {
         code: codes::WRITES_REJECTED.to_owned(),
         host: String::new(),
         subject: String::new(),
-        text: format!("the Kubernetes API does not accept writes: {cause}"),
+        text: Quoted::new(Phrase::WritesRejected, cause).to_string(),
         advice: advice.to_owned(),
     };
     if let Some(problems) = status["problems"].as_array_mut() {

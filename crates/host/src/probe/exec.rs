@@ -3,6 +3,7 @@
 use std::fmt;
 use std::process::Stdio;
 
+use khactl_errors::{Phrase, Quoted};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, sink};
 use tokio::process::Command;
@@ -82,7 +83,8 @@ impl ExecProbe {
         if status.success() {
             return Ok(());
         }
-        Err(format!("{binary}: {status}: {}", error_message(&output)))
+        let message = Quoted::new(Phrase::Exit(status), error_message(&output));
+        Err(format!("{binary}: {message}"))
     }
 }
 

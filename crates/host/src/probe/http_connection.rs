@@ -10,6 +10,7 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::Request;
 use hyper::body::Bytes;
 use hyper::client::conn::http1::SendRequest;
+use khactl_errors::{Phrase, Quoted};
 use khactl_sys::clock::monotonic;
 use khactl_tls::http::{Connection, Driver};
 
@@ -126,9 +127,13 @@ impl HttpConnection {
         let (status, body) = answer.map_err(|error: hyper::Error| broken(&error))?;
         if !accepted.accepts(status) {
             let text = explanation(status, &body.unwrap_or_default());
-            return Err(Failure::Refused(format!(
-                "GET {path} at {address}: {status}: {text}"
-            )));
+            let phrase = Phrase::Response {
+                path,
+                address,
+                status: status.as_u16(),
+                reason: status.canonical_reason(),
+            };
+            return Err(Failure::Refused(Quoted::new(phrase, text).to_string()));
         }
         Ok((body.is_ok() && self.driver.is_some()).then_some(self))
     }

@@ -1,7 +1,7 @@
 //! Infers why a process exited, from its exit status and last log lines. The result is only shown to operators; no decision depends on
 //! it. Only long-stable messages of etcd and Kubernetes are matched, because no cause is better than a wrong one.
 
-use khactl_errors::codes;
+use khactl_errors::{Phrase, Quoted, codes};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::CauseFact;
 use std::net::SocketAddr;
@@ -11,8 +11,8 @@ const IN_USE: &str = "address already in use";
 
 struct Cause {
     code: &'static str,
-    /// The description, to which the matching log line is appended. `redact` must list it as the start of a quotation.
-    text: &'static str,
+    /// The description, to which the matching log line is appended.
+    phrase: Phrase<'static>,
     advice: &'static str,
     /// Lower-case substrings. A line matches if it contains any of them.
     patterns: &'static [&'static str],
@@ -22,32 +22,32 @@ struct Cause {
 const CAUSES: [Cause; 10] = [
     Cause {
         code: codes::CRASH_LEASE_LOST,
-        text: "it lost its Lease",
+        phrase: Phrase::LeaseLost,
         advice: "it could not renew the Lease in time: check the API server, etcd's disk and the CPU load on that host",
         patterns: &["leaderelection lost", "leader election lost"],
     },
     Cause {
         code: codes::CRASH_SIGNING_CA,
-        text: "its signing CA file does not hold exactly one certificate",
+        phrase: Phrase::SigningCa,
         advice: "keep only the signing certificate in each cluster-signing file that extraArgs names",
         patterns: &["expected 1 certificate, found"],
     },
     Cause {
         code: codes::CRASH_PORT_IN_USE,
-        text: "its port is in use",
+        phrase: Phrase::PortInUse,
         advice: "find the process with `ss -ltnp` on that host and stop it; khactl stops only its own processes",
         patterns: &[IN_USE],
     },
     Cause {
         code: codes::CRASH_CERTIFICATE_INVALID,
-        text: "a certificate has expired or is not yet valid",
+        phrase: Phrase::CertificateInvalid,
         advice: "check the host's clock; `khactl status` shows when certificates expire, and they are renewed \
             while there is a leader",
         patterns: &["certificate has expired", "is not yet valid"],
     },
     Cause {
         code: codes::CRASH_DISK_UNWRITABLE,
-        text: "a disk is full or not writable",
+        phrase: Phrase::DiskUnwritable,
         advice: "check `df -h` and `df -i` for /var/lib/khactl and /var/log/khactl on that host; free space, or \
             remount a read-only file system",
         patterns: &[
@@ -58,13 +58,13 @@ const CAUSES: [Cause; 10] = [
     },
     Cause {
         code: codes::ETCD_NOSPACE,
-        text: "etcd's database has reached its quota, regardless of free disk space",
+        phrase: Phrase::QuotaReached,
         advice: "`khactl etcd status` shows its size, and `khactl etcd defrag` reclaims unused space",
         patterns: &["database space exceeded"],
     },
     Cause {
         code: codes::CRASH_FLAG_REJECTED,
-        text: "it rejects a flag or a flag's value",
+        phrase: Phrase::FlagRejected,
         advice: "correct extraArgs of this component in the spec and apply it: `khactl config apply -f cluster.yaml`",
         patterns: &[
             "unknown flag",
@@ -79,7 +79,7 @@ const CAUSES: [Cause; 10] = [
     },
     Cause {
         code: codes::CRASH_ETCD_UNREACHABLE,
-        text: "etcd is not reachable",
+        phrase: Phrase::EtcdUnreachable,
         advice: "check etcd on this host first, because the component depends on it",
         patterns: &[
             "error creating storage factory: context deadline exceeded",
@@ -91,13 +91,13 @@ const CAUSES: [Cause; 10] = [
     },
     Cause {
         code: codes::CRASH_OUT_OF_MEMORY,
-        text: "it ran out of memory",
+        phrase: Phrase::OutOfMemory,
         advice: "add memory to the host, or move other workloads off it",
         patterns: &["out of memory", "cannot allocate memory"],
     },
     Cause {
         code: codes::CRASH_FILE_UNREADABLE,
-        text: "a file is missing or not readable",
+        phrase: Phrase::FileUnreadable,
         advice: "khactl recreates its own files; files named in extraArgs must exist on every host and be owned by the component's user",
         patterns: &["no such file or directory", "permission denied"],
     },
@@ -160,13 +160,12 @@ pub fn probable_cause(
                 && (is_final || !OFTEN_HARMLESS.contains(&cause.code))
                 && cause.patterns.iter().any(|token| lower.contains(token))
         })?;
-        let by = port_owner
+        let phrase = port_owner
             .filter(|_| cause.code == codes::CRASH_PORT_IN_USE)
-            .map(|port_owner| format!(" by {port_owner}"))
-            .unwrap_or_default();
+            .map_or(cause.phrase, Phrase::PortInUseBy);
         Some(CauseFact {
             code: cause.code.to_owned(),
-            text: format!("{}{by}: {}", cause.text, shortened(line)),
+            text: Quoted::new(phrase, shortened(line)).to_string(),
             advice: cause.advice.to_owned(),
         })
     });
@@ -327,7 +326,10 @@ mod tests {
         for cause in &CAUSES {
             let lines = [format!("wombat: {}", cause.patterns[0])];
             let found = probable_cause(KubeScheduler, "exit code 1", &lines, None).unwrap();
-            assert_eq!(crate::redact::without_quote(&found.text), cause.text);
+            assert_eq!(
+                crate::redact::without_quote(&found.text),
+                cause.phrase.to_string()
+            );
         }
     }
 

@@ -1,14 +1,14 @@
 //! Finds where a message starts to quote a log, a probe's output, an API error or a spec.
 //!
-//! khactl quotes such text only after one of its own fixed phrases, so the content of the quotation does not matter. Older agents send
-//! and have stored plain strings, which rules out a separate field. A new message that quotes must add its phrase here, and the phrases
-//! of released versions must stay.
+//! [`khactl_errors::Quoted`] prints such text only after a fixed phrase, so the content of the quotation does not matter. Older agents
+//! send and have stored plain strings, which rules out a separate field.
 
 use std::sync::LazyLock;
 
 use regex::bytes::Regex;
 
-/// Each is followed by `: `, `=` or a newline, and then by the quotation.
+/// Each is followed by `: `, `=` or a newline, and then by the quotation. The list is frozen: released agents write these phrases,
+/// and would not redact after a new one.
 const INTRODUCTIONS: &[&str] = &[
     // The probable causes of an exit.
     "its port is (?:in use|taken).*?",
@@ -61,7 +61,45 @@ pub fn without_quote(message: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::ExitStatus;
+
+    use khactl_errors::{Phrase, Quoted};
+
     use super::*;
+
+    /// `host::cause` tests the phrases of the probable causes.
+    #[test]
+    fn quoted_text_is_cut_after_its_phrase() {
+        let response = |status, reason| Phrase::Response {
+            path: "/readyz",
+            address: "[::1]:6443".parse().unwrap(),
+            status,
+            reason,
+        };
+        for phrase in [
+            Phrase::Exit(ExitStatus::from_raw(3 << 8)),
+            Phrase::Exit(ExitStatus::from_raw(9)),
+            response(403, Some("Forbidden")),
+            response(599, None),
+            Phrase::NotReady { seconds: 60 },
+            Phrase::PortInUseBy("nc at [::1]:2379"),
+            Phrase::DataDamaged,
+            Phrase::CommandPrinted,
+            Phrase::WritesRejected,
+            Phrase::RotationFailed,
+            Phrase::Retrying,
+            Phrase::NotRewritten,
+        ] {
+            let lines = ["wombat".to_owned()];
+            for quoted in [
+                Quoted::new(phrase, "wombat").with_lines(&lines),
+                Quoted::lines(phrase, &lines),
+            ] {
+                assert_eq!(without_quote(&quoted.to_string()), phrase.to_string());
+            }
+        }
+    }
 
     #[test]
     fn a_message_is_cut_where_it_starts_to_quote() {

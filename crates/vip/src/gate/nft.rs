@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::process::{Command, Stdio};
 
+use khactl_errors::{Phrase, Quoted};
+
 use crate::error::VipError;
 use crate::gate::ruleset::{routed_ruleset, ruleset};
 
@@ -44,7 +46,8 @@ fn run(arguments: &[&str], ruleset: &str) -> Result<(), VipError> {
         return written.map_err(failed);
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let reason = stderr.lines().next().unwrap_or_default().trim().to_owned();
+    let line = stderr.lines().next().unwrap_or_default().trim();
+    let reason = Quoted::new(Phrase::Exit(output.status), line);
     if stderr.contains("Operation not permitted") {
         return Err(VipError::NftNotPermitted { reason });
     }

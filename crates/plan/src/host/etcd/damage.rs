@@ -1,6 +1,6 @@
 //! Evidence that this host's etcd data is damaged. A slow or partitioned member gives none: it neither loses files nor crashes.
 
-use khactl_errors::codes;
+use khactl_errors::{Phrase, Quoted, codes};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::Facts;
 use khactl_model::state::{OUTVOTED, Part, SET_ASIDE};
@@ -123,7 +123,7 @@ pub(super) fn consider(cx: &Cx<'_>, mut plan: Plan) -> Plan {
         plan.problems.push(if is_mismatch(line) {
             mismatch(cx)
         } else {
-            damaged(cx, &format!("it keeps exiting because of its data: {line}"))
+            damaged(cx, &Quoted::new(Phrase::DataDamaged, line).to_string())
         });
     }
     plan
