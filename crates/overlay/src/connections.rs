@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use khactl_model::nodes::NetworkConfig;
+use khactl_netlink::segment::{bare_ack, checksum};
 use khactl_sys::clock::boottime;
-use khactl_vip::segment::{bare_ack, checksum};
 use tokio::sync::watch;
 use tokio::time::timeout;
 

@@ -5,8 +5,8 @@ use std::io;
 use std::net::IpAddr;
 
 use khactl_model::nodes::{VXLAN_PORT, overlay_range};
-use khactl_vip::gate::channel::Channel;
-use khactl_vip::gate::message::{DUMP, Message};
+use khactl_netlink::channel::Channel;
+use khactl_netlink::message::{DUMP, Message};
 
 use crate::layout::{BRIDGE, VXLAN};
 use crate::{Network, tools};

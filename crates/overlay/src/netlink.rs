@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use khactl_model::nodes::VXLAN_PORT;
 use khactl_model::spec::AddressPrefix;
-use khactl_vip::gate::channel::Channel;
-use khactl_vip::gate::message::{ACK, CREATE, DUMP, EXCL, Message, find, find_text, find_u32};
+use khactl_netlink::channel::Channel;
+use khactl_netlink::message::{ACK, CREATE, DUMP, EXCL, Message, find, find_text, find_u32};
 
 const NLM_F_REPLACE: u16 = 0x100;
 const AF_INET: u8 = 2;

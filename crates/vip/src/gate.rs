@@ -12,11 +12,9 @@
 
 mod assembler;
 mod bpf;
-pub mod channel;
 mod coverage;
 mod filter;
 mod frame;
-pub mod message;
 mod nft;
 pub mod program;
 mod ruleset;
@@ -28,11 +26,11 @@ mod watch;
 use std::io;
 use std::time::Duration;
 
+use khactl_netlink::channel::Channel;
 use khactl_sys::bpf::Word;
 use khactl_sys::clock::boottime;
 
 use crate::error::VipError;
-use crate::gate::channel::Channel;
 use crate::gate::set::{OpenSet, Table};
 
 pub use watch::{GateKind, GateStatus, GateWatch};

@@ -17,5 +17,4 @@ pub mod problem;
 mod reason;
 pub mod release;
 pub mod run;
-pub mod segment;
 pub mod service;

@@ -5,8 +5,8 @@ use std::io;
 use std::net::SocketAddr;
 
 use khactl_model::spec::AddressPrefix;
-use khactl_vip::gate::channel::Channel;
-use khactl_vip::gate::message::{ACK, DUMP, Message, NESTED, find};
+use khactl_netlink::channel::Channel;
+use khactl_netlink::message::{ACK, DUMP, Message, NESTED, find};
 
 use crate::netlink::{family, find_address};
 

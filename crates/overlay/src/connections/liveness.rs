@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use khactl_vip::segment::checksum;
+use khactl_netlink::segment::checksum;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, sockopt};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;

@@ -3,11 +3,11 @@
 use std::io;
 use std::net::IpAddr;
 
+use khactl_netlink::channel::Channel;
 use khactl_sys::bpf::{LoadError, Program, Word, WordMap};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use crate::error::VipError;
-use crate::gate::channel::Channel;
 use crate::gate::filter;
 use crate::gate::frame::{from_vip, to_vip};
 use crate::gate::program::{DROP, Direction, PASS, program, routed_program};

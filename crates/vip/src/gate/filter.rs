@@ -7,10 +7,10 @@
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 
+use khactl_netlink::channel::Channel;
+use khactl_netlink::message::{ACK, CREATE, DUMP, EXCL, Message, find, find_text, find_u32};
 use khactl_sys::bpf::Program;
 
-use crate::gate::channel::Channel;
-use crate::gate::message::{ACK, CREATE, DUMP, EXCL, Message, find, find_text, find_u32};
 use crate::gate::program::Direction;
 
 /// Identifies our filters.

@@ -3,8 +3,8 @@
 
 use std::io;
 
-use crate::gate::channel::Channel;
-use crate::gate::message::{ACK, CREATE, Message};
+use khactl_netlink::channel::Channel;
+use khactl_netlink::message::{ACK, CREATE, Message};
 
 pub(crate) const TABLE: &str = "khactl_gate";
 pub(crate) const SET: &str = "open";

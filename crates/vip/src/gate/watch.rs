@@ -6,12 +6,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use khactl_errors::chain;
+use khactl_netlink::channel::Channel;
 use khactl_sys::own_network::within_own_network;
 use rustix::io::Errno;
 
 use crate::error::VipError;
 use crate::gate::bpf::BpfGate;
-use crate::gate::channel::Channel;
 use crate::gate::coverage::Coverage;
 use crate::gate::program::Direction;
 use crate::gate::set::{OpenSet, Table};

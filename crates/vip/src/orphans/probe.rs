@@ -3,9 +3,8 @@
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
+use khactl_netlink::segment::bare_ack;
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, sockopt};
-
-use crate::segment::bare_ack;
 
 /// Probes to clients that are gone wait for ARP, and must leave room for the others.
 const SEND_BUFFER_BYTES: usize = 4 << 20;

@@ -3,10 +3,11 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use khactl_netlink::channel::Channel;
+use khactl_netlink::message::{ACK, DUMP, Message, find, find_text, find_u32};
+
 use super::Interface;
 use crate::address::Netlink;
-use crate::gate::channel::Channel;
-use crate::gate::message::{ACK, DUMP, Message, find, find_text, find_u32};
 
 // `linux/rtnetlink.h`, `if_link.h`, `if_arp.h` and `if.h`.
 const NEW_LINK: u16 = 16;

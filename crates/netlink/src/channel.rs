@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType};
 
-use crate::gate::message::{Message, received};
+use crate::message::{Message, received};
 
 /// The kernel's dumps come in pieces of at most 32 KiB.
 const ANSWER_BYTES: usize = 32 * 1024;
