@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos fuzz soak sim package package-arm64 test-arm64 docs machine-test vagrant-test
+.PHONY: help setup setup-build rocksdb kube build lab test test-all test-bench test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos fuzz soak sim package package-arm64 test-arm64 docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -27,7 +27,7 @@ PER_RELEASE := test(/^(cluster|supervision|config)::/)
 ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
 SHELLCHECKED := scripts/arm64 scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
-  tests/tests/e2e/firewalld.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint scripts/browser \
+  tests/tests/e2e/firewalld.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh
 KHACTL_NODES ?= $(or $(KHACTL_WORKERS),2)
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
@@ -70,8 +70,8 @@ lab: build kube ## start three hosts and two nodes, kill the VIP holder and the 
 test: setup rocksdb kube ## unit, property and root tests, and the short end-to-end tests (as root)
 	@scripts/test '$(QUICK)'
 
-test-all: ## everything: test-long, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
-	@scripts/parts $(foreach group,unit data lifecycle nodes cluster,'test-long GROUP=$(group)') test-upgrade test-rollout \
+test-all: ## everything: test-long, test-bench, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
+	@scripts/parts $(foreach group,unit data lifecycle nodes cluster,'test-long GROUP=$(group)') test-bench test-upgrade test-rollout \
 	  $(foreach release,$(RELEASES),'test-releases RELEASES=$(release) BRIEF=1')
 
 test-long: setup rocksdb kube ## the tests of `make test` with repetitions and every variation, and Kubernetes 1.20
@@ -79,6 +79,9 @@ test-long: setup rocksdb kube ## the tests of `make test` with repetitions and e
 	@scripts/browser setup
 	@scripts/oidc setup
 	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test '$(IN_GROUP) and not ($(ROLLOUT) or $(UPGRADE))'
+
+test-bench: setup rocksdb ## unit tests of the benchmarks, which `make test` does not compile
+	@$(ENV); $(NEXTEST) --profile ci -E 'package(khactl-bench)'
 
 test-upgrade: setup rocksdb kube ## upgrade a cluster from each released khactl one host at a time, then downgrade it
 	@scripts/released
@@ -111,7 +114,7 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 
 verify: lint ## run lint and the tests that do not need root
 	@echo "verify: tests that do not need root"
-	@$(ENV); $(NEXTEST) --profile ci -E 'not $(PRIVILEGED)'
+	@$(ENV); $(NEXTEST) --exclude khactl-bench --profile ci -E 'not $(PRIVILEGED)'
 
 fix: rocksdb ## format the code, apply automatic lint fixes and regenerate docs/reference
 	@$(ENV); cargo clippy --fix --workspace --all-targets --allow-dirty --allow-staged
@@ -124,26 +127,26 @@ docs: setup ## build the documentation as a book into book/ in the cache
 	@scripts/book
 
 bench: build kube package bench-balancer ## benchmark the release build and its balancer against manually started components; writes docs/benchmarks
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench -- --into docs/benchmarks
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench --into docs/benchmarks
 	@echo "bench: client impact of a killed API server; bench-failover covers all faults"
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" KHACTL_BENCH_ROUNDS="$${KHACTL_BENCH_ROUNDS:-5}" \
-	  cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- --contenders khactl-lan,khactl-fast \
+	  scripts/bench khactl-bench-failover --contenders khactl-lan,khactl-fast \
 	  --only apiserver-killed,apiserver-killed-loopback --fresh --journal "$$KHACTL_CACHE/bench-failover/bench.jsonl"
 
 bench-clients: build kube package ## compare the client impact of a lost host with keepalived and haproxy (about 40 minutes); writes docs/benchmarks
 	@scripts/setup failover
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- clients --into docs/benchmarks
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover clients --into docs/benchmarks
 
 bench-failover: build kube package ## compare failover with keepalived and haproxy, twenty rounds per fault (about two hours); writes docs/benchmarks
 	@scripts/setup failover
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- --into docs/benchmarks
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover --into docs/benchmarks
 
 bench-load: build kube package ## check that the VIP does not move under CPU load and disk stalls (ten minutes per profile)
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- load --into docs/benchmarks
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover load --into docs/benchmarks
 
 bench-balancer: build package ## compare the balancer's release build with haproxy (about five minutes); writes docs/benchmarks
 	@scripts/setup balancer
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-balancer -- --into docs/benchmarks
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-balancer --into docs/benchmarks
 
 bench-backup: build kube package ## measure backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB against the manual procedure
 	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench-backup "$$mib"; done
@@ -153,12 +156,10 @@ bench-operations: build kube package ## measure what writers and watches notice 
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-operations"
 
 bench-nodes: build kube package ## measure a node's join, its idle agent, a Pod's watch over a lost host, and 1,000 simulated node agents
-	@$(ENV); cargo build --locked --workspace --bin khactl-bench-nodes --test root_realtime
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-nodes"
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-nodes
 
 bench-routed: setup build kube package ## measure a routed VIP's outage after a lost holder and in a handover, with and without BFD; writes docs/routed.md
-	@$(ENV); cargo build --locked --workspace --bin khactl-bench-failover --test root_realtime
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-failover" routed --into docs/routed.md
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover routed --into docs/routed.md
 
 test-releases: setup rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
