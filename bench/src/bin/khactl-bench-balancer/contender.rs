@@ -11,13 +11,12 @@ use anyhow::{Context, bail};
 use hyper_util::rt::TokioIo;
 use khactl_proto::v1;
 use khactl_proto::v1::vip_client::VipClient;
-use khactl_tests::{SOON, until};
+use khactl_tests::{SOON, process, until};
 use tempfile::TempDir;
 use tokio::net::UnixStream;
 use tonic::transport::{Endpoint, Uri};
 
 use crate::backend::PORTS;
-use crate::process;
 
 /// One balancer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,23 +6,19 @@
 mod backend;
 mod contender;
 mod idle;
-mod process;
-mod report;
 mod wrk;
 
-use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Context;
 use clap::Parser;
-use khactl_tests::{Machine, put_into};
+use khactl_bench::figure::{Figure, Target, Unit};
+use khactl_bench::report::{Column, Report, Table};
 
 use backend::Backends;
 use contender::{Contender, Proxy};
-use report::{Figure, Report};
 use wrk::{Load, Outcome};
 
 /// Prepares the namespace: loopback up, and enough reusable ports for several hundred thousand connections.
@@ -39,6 +35,36 @@ const CONNECTIONS: u32 = 64;
 const CONNECTIONS_OF_LONG: u32 = 8;
 /// The most idle connections that fit a limit of 20,000 open files. Each takes two descriptors in the balancer and two in this process.
 const IDLE: u32 = 9_500;
+
+/// In the order in which a round measures them.
+const MEASUREMENTS: [(&str, Option<Target>); 9] = [
+    ("requests/s, connections kept", Some(Target::RatioMin(1.0))),
+    ("  p99, ms", Some(Target::RatioMax(1.1))),
+    ("  processor microseconds of each", None),
+    ("requests/s, a connection each", Some(Target::RatioMin(1.0))),
+    ("  p99, ms", Some(Target::RatioMax(1.1))),
+    ("  processor microseconds of each", None),
+    ("MiB/s, large responses", None),
+    ("  processor seconds per GiB", Some(Target::RatioMax(1.2))),
+    (
+        "MiB resident for 10,000 idle connections",
+        Some(Target::MedianMax(64.0)),
+    ),
+];
+
+/// One contender's values in one round.
+type Round = [f64; MEASUREMENTS.len()];
+
+const TABLE: Table<Figure> = Table {
+    columns: &[
+        Figure::NAME,
+        Column::Number("KHAVIP", |row| row.median_cell(row.khactl.as_ref())),
+        Column::Number("HAPROXY", |row| row.median_cell(row.baseline.as_ref())),
+        Figure::RATIO,
+        Figure::TARGET,
+    ],
+    footnote: Some("medians over all rounds; a ratio is taken in each round"),
+};
 
 /// Measures khavip's balancer and haproxy; needs root, haproxy and wrk.
 #[derive(Debug, Parser)]
@@ -65,10 +91,9 @@ fn main() -> anyhow::Result<()> {
     if !arguments.inside {
         return Err(enter());
     }
-    let machine = Machine::read();
-    println!("{machine}");
+    let mut report = Report::begin(TABLE);
     let _backends = Backends::start()?;
-    let mut measured = Measured::default();
+    let (mut khavip, mut haproxy) = (Vec::new(), Vec::new());
     for round in 1..=arguments.rounds {
         // Alternate the order, because the first contender gets a cooler machine.
         let mut order = Contender::ALL;
@@ -77,21 +102,27 @@ fn main() -> anyhow::Result<()> {
         }
         for contender in order {
             eprintln!("round {round}: {}", contender.name());
-            measured.round(contender, Duration::from_secs(arguments.seconds))?;
+            let values = measure(contender, Duration::from_secs(arguments.seconds))?;
+            match contender {
+                Contender::Khavip => khavip.push(values),
+                Contender::Haproxy => haproxy.push(values),
+            }
         }
     }
-    let report = Report {
-        machine,
-        figures: measured.figures,
-    };
+    for (index, (name, target)) in MEASUREMENTS.into_iter().enumerate() {
+        let values = |rounds: &[Round]| rounds.iter().map(|round| round[index]).collect();
+        let figure = Figure::new(name, Unit::Plain, values(&khavip)).paired_with(values(&haproxy));
+        report.rows.push(match target {
+            Some(target) => figure.target(target),
+            None => figure,
+        });
+    }
     println!("\n{report}");
     if let Some(file) = &arguments.json {
-        fs::write(file, report.json()?)
-            .with_context(|| format!("cannot write {}", file.display()))?;
+        report.write_json(file)?;
     }
     if let Some(directory) = &arguments.into {
-        let shown = format!("{}\n\n```\n{report}\n```\n", report.machine);
-        put_into(&directory.join("balancer.md"), "figures", &shown)?;
+        report.publish(&directory.join("balancer.md"), &report.machine.to_string())?;
     }
     Ok(())
 }
@@ -118,66 +149,50 @@ fn run_with_cpu_time(proxy: &Proxy, load: Load) -> anyhow::Result<(Outcome, Dura
     Ok((outcome, proxy.spent()?.saturating_sub(before)))
 }
 
-/// All values so far.
-struct Measured {
-    figures: Vec<Figure>,
-}
-
-impl Default for Measured {
-    fn default() -> Self {
-        Self {
-            figures: Figure::all(),
-        }
+fn measure(contender: Contender, time: Duration) -> anyhow::Result<Round> {
+    let proxy = Proxy::start(contender)?;
+    let load = Load {
+        port: contender.port(),
+        connections: CONNECTIONS,
+        time,
+        path: "/",
+        fresh: false,
+    };
+    let (kept, for_kept) = run_with_cpu_time(&proxy, load)?;
+    let each = Load {
+        fresh: true,
+        ..load
+    };
+    let (fresh, for_fresh) = run_with_cpu_time(&proxy, each)?;
+    let of_long = Load {
+        connections: CONNECTIONS_OF_LONG,
+        path: backend::LONG_PATH,
+        ..load
+    };
+    let (long, for_long) = run_with_cpu_time(&proxy, of_long)?;
+    drop(proxy);
+    // Use a fresh process, because most allocators keep the memory that a load has needed.
+    let proxy = Proxy::start(contender)?;
+    let idle = idle::hold(contender.port(), IDLE, || proxy.resident_mib())?;
+    let idle = idle * 10_000.0 / f64::from(IDLE);
+    let gib = long.bytes / 1024.0 / 1024.0 / 1024.0;
+    let values = [
+        kept.per_second,
+        kept.p99_ms,
+        for_kept.as_secs_f64() * 1e6 / kept.requests(),
+        fresh.per_second,
+        fresh.p99_ms,
+        for_fresh.as_secs_f64() * 1e6 / fresh.requests(),
+        long.bytes_per_second() / 1024.0 / 1024.0,
+        for_long.as_secs_f64() / gib,
+        idle,
+    ];
+    for ((name, _), value) in MEASUREMENTS.iter().zip(values) {
+        eprintln!("  {name:44} {value:.2}");
     }
-}
-
-impl Measured {
-    fn round(&mut self, contender: Contender, time: Duration) -> anyhow::Result<()> {
-        let proxy = Proxy::start(contender)?;
-        let load = Load {
-            port: contender.port(),
-            connections: CONNECTIONS,
-            time,
-            path: "/",
-            fresh: false,
-        };
-        let (kept, for_kept) = run_with_cpu_time(&proxy, load)?;
-        let each = Load {
-            fresh: true,
-            ..load
-        };
-        let (fresh, for_fresh) = run_with_cpu_time(&proxy, each)?;
-        let of_long = Load {
-            connections: CONNECTIONS_OF_LONG,
-            path: backend::LONG_PATH,
-            ..load
-        };
-        let (long, for_long) = run_with_cpu_time(&proxy, of_long)?;
-        drop(proxy);
-        // Use a fresh process, because most allocators keep the memory that a load has needed.
-        let proxy = Proxy::start(contender)?;
-        let idle = idle::hold(contender.port(), IDLE, || proxy.resident_mib())?;
-        let idle = idle * 10_000.0 / f64::from(IDLE);
-        let gib = long.bytes / 1024.0 / 1024.0 / 1024.0;
-        let values = [
-            kept.per_second,
-            kept.p99_ms,
-            for_kept.as_secs_f64() * 1e6 / kept.requests(),
-            fresh.per_second,
-            fresh.p99_ms,
-            for_fresh.as_secs_f64() * 1e6 / fresh.requests(),
-            long.bytes_per_second() / 1024.0 / 1024.0,
-            for_long.as_secs_f64() / gib,
-            idle,
-        ];
-        for (figure, value) in self.figures.iter_mut().zip(values) {
-            eprintln!("  {:44} {value:.2}", figure.name);
-            figure.of(contender).push(value);
-        }
-        let failed = kept.errors + fresh.errors + long.errors;
-        if failed > 0 {
-            eprintln!("  {failed} errors");
-        }
-        Ok(())
+    let failed = kept.errors + fresh.errors + long.errors;
+    if failed > 0 {
+        eprintln!("  {failed} errors");
     }
+    Ok(values)
 }

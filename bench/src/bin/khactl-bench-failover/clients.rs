@@ -11,7 +11,8 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use khactl_tests::{Cluster, Machine, SOON, bundle_versions, put_into, until};
+use khactl_bench::report::cluster_caption;
+use khactl_tests::{Cluster, Machine, SOON, put_into, until};
 
 use crate::contender::Contender;
 use traffic::{Pace, Traffic};
@@ -43,7 +44,7 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
     for part in &arguments.parts {
-        let (machine, (kubernetes, etcd)) = (Machine::read(), bundle_versions());
+        let caption = cluster_caption(&Machine::read());
         let (name, table) = match part {
             Part::Loss => {
                 let figures = loss::measure(arguments.rounds)?;
@@ -55,7 +56,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
             Part::Growth => ("growth", growth::measure()?),
             Part::Elections => ("elections", elections(arguments.minutes)),
         };
-        let text = format!("{machine}; Kubernetes {kubernetes}, etcd {etcd}\n\n{table}");
+        let text = format!("{caption}\n\n{table}");
         println!("{text}");
         if let Some(directory) = &arguments.into {
             put_into(&directory.join("clients.md"), name, &text)?;

@@ -13,12 +13,12 @@ mod khactl;
 mod load;
 mod picture;
 mod recipe;
-mod report;
 mod routed;
 mod row;
 mod schedule;
 mod session;
 mod side;
+mod table;
 mod target;
 mod trial;
 mod watcher;
@@ -33,13 +33,13 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use clap::{Parser, Subcommand};
+use khactl_bench::report::{Report, cluster_caption};
 use khactl_lab::measure::{micros, now_us};
-use khactl_tests::{Machine, Random, binaries_dir, bundle_versions, put_into};
+use khactl_tests::{Random, binaries_dir, put_into};
 
 use contender::Contender;
 use fault::Fault;
 use journal::Journal;
-use report::Report;
 use row::Row;
 use schedule::Wanted;
 
@@ -132,8 +132,7 @@ fn main() -> anyhow::Result<()> {
 }
 
 fn bench(arguments: &Arguments) -> anyhow::Result<()> {
-    let machine = Machine::read();
-    println!("{machine}");
+    let mut report = Report::begin(table::TABLE);
     let path = arguments.journal.clone().unwrap_or_else(default_journal);
     let binaries = (!arguments.show)
         .then(|| binaries::digest(&binaries_dir()))
@@ -143,10 +142,7 @@ fn bench(arguments: &Arguments) -> anyhow::Result<()> {
     if !arguments.show {
         whole = measure(&wanted(arguments)?, arguments.minutes, &mut journal);
     }
-    let report = Report {
-        machine,
-        rows: Row::all(journal.trials()),
-    };
+    report.rows = Row::all(journal.trials());
     if let Some(directory) = &arguments.into {
         publish(&report, directory)?;
     }
@@ -218,22 +214,12 @@ fn measure(wanted: &Wanted, minutes: Option<u64>, journal: &mut Journal) -> anyh
     Ok(())
 }
 
-fn publish(report: &Report, directory: &Path) -> anyhow::Result<()> {
-    let write = |name: &str, text: &str| {
-        let path = directory.join(name);
-        fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
-    };
-    write("failover.json", &report.json()?)?;
-    write(
-        "failover.svg",
-        &picture::draw(&report.rows, &report.machine.to_string()),
-    )?;
-    let (kubernetes, etcd) = bundle_versions();
-    let shown = format!(
-        "{}; Kubernetes {kubernetes}, etcd {etcd}\n\n```\n{report}```\n",
-        report.machine
-    );
-    put_into(&directory.join(DOCUMENT), "figures", &shown)
+fn publish(report: &Report<Row>, directory: &Path) -> anyhow::Result<()> {
+    report.write_json(&directory.join("failover.json"))?;
+    let plot = picture::draw(&report.rows, &report.machine.to_string());
+    let path = directory.join("failover.svg");
+    fs::write(&path, plot).with_context(|| format!("cannot write {}", path.display()))?;
+    report.publish(&directory.join(DOCUMENT), &cluster_caption(&report.machine))
 }
 
 fn default_journal() -> PathBuf {

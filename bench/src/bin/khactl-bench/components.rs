@@ -6,12 +6,12 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
+use khactl_bench::figure::{Figure, Target, Unit};
 use khactl_lab::Signal;
 use khactl_lab::measure::{micros, now_us};
 use khactl_tests::{Cluster, Random, SOON, until};
 
 use crate::by_hand::ByHand;
-use crate::figure::{Figure, Target, Unit};
 use crate::forming::Values;
 use crate::holders::Holders;
 use crate::milestone::seconds_between;

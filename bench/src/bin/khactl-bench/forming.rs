@@ -5,12 +5,12 @@ use std::fs::{self, File};
 use std::io;
 
 use anyhow::Context;
+use khactl_bench::figure::{Figure, Target, Unit};
 use khactl_lab::VIP;
 use khactl_lab::measure::now_us;
 use khactl_tests::Cluster;
 
 use crate::by_hand::ByHand;
-use crate::figure::{Figure, Target, Unit};
 use crate::milestone::{Milestone, ca_file_of, seconds_between};
 use crate::recipe::Recipe;
 

@@ -6,12 +6,12 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::ensure;
+use khactl_bench::figure::{Figure, Target, Unit};
 use khactl_lab::LabHost;
 use khactl_lab::measure::now_us;
 use khactl_tests::Cluster;
 use khactl_tests::process::{resident_mib, spent};
 
-use crate::figure::{Figure, Target, Unit};
 use crate::milestone::seconds_between;
 
 /// A cluster that has just formed still settles: controllers fill their caches, balancers see the last

@@ -5,39 +5,49 @@
 
 mod by_hand;
 mod components;
-mod figure;
 mod forming;
 mod holders;
 mod https;
 mod idle;
 mod milestone;
-mod outage;
 mod recipe;
-mod report;
 mod rollout;
 mod servers;
 mod supervision;
-mod watching;
 
-use std::fs;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
 use clap::{Parser, ValueEnum};
-use khactl_tests::{Cluster, Machine, bundle_versions, put_into};
+use khactl_bench::figure::Figure;
+use khactl_bench::report::{Column, Report, Table, cluster_caption};
+use khactl_tests::Cluster;
 
 use components::Takeovers;
 use forming::Forming;
-use outage::Outages;
-use report::Report;
 use rollout::Rollouts;
 use servers::Servers;
 use supervision::Supervision;
-use watching::Silences;
+
+const TABLE: Table<Figure> = Table {
+    columns: &[
+        Figure::NAME,
+        Column::Number("KHACTL", |row| row.median_cell(row.khactl.as_ref())),
+        Column::Number("WORST", |row| row.worst_cell(row.khactl.as_ref())),
+        Column::Number("BY HAND", |row| row.median_cell(row.baseline.as_ref())),
+        Column::Number("WORST", |row| row.worst_cell(row.baseline.as_ref())),
+        Figure::RATIO,
+        Figure::TARGET,
+    ],
+    footnote: Some(
+        "medians over all rounds; by hand: the same programs with the same arguments and ready certificates; another \
+         leads: with upstream's own times of leader election; processor time of all components: while khad paused",
+    ),
+};
 
 /// Measures khactl on lab hosts of this machine; needs root. KHACTL_BENCH_ROUNDS sets the number
-/// of rounds of every part (default: 5, for outages 10, for roll-outs 3).
+/// of rounds of every part (default: 5, for roll-outs 3).
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Write all values to this file as JSON
@@ -58,14 +68,10 @@ enum Part {
     Forming,
     /// Memory and CPU time of khad and khavip in an idle cluster, and their cost to the components
     Idle,
-    /// The VIP when a host or an agent fails
-    Outage,
     /// Controller-manager and scheduler failover, compared with manually started components
     Components,
     /// Recovery of API servers that crash or hang, compared with a manual start
     Servers,
-    /// How long a watch through the VIP is silent during faults on the holder
-    Watch,
     /// site.yml on three prepared hosts, and the size of the package that it installs
     Rollout,
 }
@@ -78,81 +84,55 @@ impl Arguments {
 
 fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
-    let mut report = Report::new(Machine::read());
-    println!("{}", report.machine);
+    let mut report = Report::begin(TABLE);
     let mut whole = Ok(());
     if arguments.wants(Part::Forming) {
         let mut forming = Forming::default();
         let rounds = rounds(5)?;
         whole = whole.and(caught(|| forming.measure(rounds)));
-        report.figures.extend(forming.figures());
+        report.rows.extend(forming.figures());
     }
-    if arguments.wants(Part::Idle) || arguments.wants(Part::Outage) {
+    if arguments.wants(Part::Idle) {
         // With three samples per side, noise alone would miss the target in one run of five.
         let stretches = rounds(5)?.max(10);
-        let rounds = rounds(10)?;
-        let mut outages = Outages::default();
         let mut idle = Vec::new();
         let mut supervision = Supervision::default();
         whole = whole.and(caught(|| {
             let cluster = Cluster::up("bench", 3);
-            if arguments.wants(Part::Idle) {
-                idle = idle::measure(&cluster)?;
-                supervision.measure(&cluster, stretches)?;
-            }
-            if arguments.wants(Part::Outage) {
-                outages.measure(&cluster, rounds)?;
-            }
-            Ok(())
+            idle = idle::measure(&cluster)?;
+            supervision.measure(&cluster, stretches)
         }));
-        report.figures.extend(idle);
-        if arguments.wants(Part::Idle) {
-            report.figures.extend(supervision.figures());
-        }
-        if arguments.wants(Part::Outage) {
-            report.figures.extend(outages.figures());
-        }
+        report.rows.extend(idle);
+        report.rows.extend(supervision.figures());
     }
     if arguments.wants(Part::Components) {
         let mut takeovers = Takeovers::default();
         let rounds = rounds(5)?;
         whole = whole.and(caught(|| takeovers.measure(rounds)));
-        report.figures.extend(takeovers.figures());
+        report.rows.extend(takeovers.figures());
     }
     if arguments.wants(Part::Servers) {
         let mut servers = Servers::default();
         let rounds = rounds(5)?;
         whole = whole.and(caught(|| servers.measure(rounds)));
-        report.figures.extend(servers.figures());
-    }
-    if arguments.wants(Part::Watch) {
-        let mut silences = Silences::default();
-        let rounds = rounds(5)?;
-        whole = whole.and(caught(|| {
-            silences.measure(rounds);
-            Ok(())
-        }));
-        report.figures.extend(silences.figures());
+        report.rows.extend(servers.figures());
     }
     if arguments.wants(Part::Rollout) {
         let mut rollouts = Rollouts::default();
         let rounds = rounds(3)?;
         whole = whole.and(caught(|| rollouts.measure(rounds)));
-        report.figures.extend(rollouts.figures());
+        report.rows.extend(rollouts.figures());
     }
     println!("\n{report}");
     if let Some(file) = &arguments.json {
-        fs::write(file, report.json()?)
-            .with_context(|| format!("cannot write the figures to {}", file.display()))?;
+        report.write_json(file)?;
     }
     whole.context("not everything was measured")?;
     if let Some(directory) = &arguments.into {
-        let (kubernetes, etcd) = bundle_versions();
-        let shown = format!(
-            "{}; Kubernetes {kubernetes}, etcd {etcd}\n\n```\n{report}\n```\n",
-            report.machine
-        );
-        put_into(&directory.join("bootstrap.md"), "figures", &shown)?;
+        report.publish(
+            &directory.join("bootstrap.md"),
+            &cluster_caption(&report.machine),
+        )?;
     }
     Ok(())
 }
@@ -176,14 +156,65 @@ fn rounds(default: usize) -> anyhow::Result<usize> {
 
 #[cfg(test)]
 mod tests {
+    use khactl_bench::figure::{Target, Unit};
+
     use super::*;
 
     #[test]
     fn parts_are_chosen_by_name_and_all_are_wanted_by_default() {
         let parse = |line: &str| Arguments::parse_from(line.split(' '));
         let all = parse("khactl-bench");
-        assert!(all.wants(Part::Forming) && all.wants(Part::Idle) && all.wants(Part::Outage));
-        let two = parse("khactl-bench --only idle,outage --json out.json");
-        assert!(!two.wants(Part::Forming) && two.wants(Part::Idle) && two.wants(Part::Outage));
+        assert!(all.wants(Part::Forming) && all.wants(Part::Idle) && all.wants(Part::Servers));
+        let two = parse("khactl-bench --only idle,servers --json out.json");
+        assert!(!two.wants(Part::Forming) && two.wants(Part::Idle) && two.wants(Part::Servers));
+    }
+
+    #[test]
+    fn table_has_a_line_for_every_figure_and_says_what_was_missed() {
+        let mut report = Report::begin(TABLE);
+        report.rows = vec![
+            Figure::new("init: API ready", Unit::Seconds, vec![5.0, 7.0, 6.0])
+                .beside(vec![4.0])
+                .target(Target::RatioMax(1.25)),
+            Figure::new("outage", Unit::Milliseconds, vec![250.0]).target(Target::ValueMax(400.0)),
+            Figure::new("never ran", Unit::Plain, vec![]).target(Target::ValueMax(1.0)),
+        ];
+        let shown = report.to_string();
+        let lines: Vec<Vec<&str>> = shown
+            .lines()
+            .map(|line| {
+                line.split("  ")
+                    .map(str::trim)
+                    .filter(|c| !c.is_empty())
+                    .collect()
+            })
+            .collect();
+        assert_eq!(
+            lines[0],
+            [
+                "WHAT", "KHACTL", "WORST", "BY HAND", "WORST", "RATIO", "TARGET"
+            ]
+        );
+        assert_eq!(
+            lines[1],
+            [
+                "init: API ready",
+                "6.00 s",
+                "7.00 s",
+                "4.00 s",
+                "4.00 s",
+                "1.50",
+                "ratio ≤ 1.25: missed"
+            ]
+        );
+        assert_eq!(
+            lines[2],
+            ["outage", "250 ms", "250 ms", "worst ≤ 400 ms: met"]
+        );
+        assert_eq!(lines[3], ["never ran", "worst ≤ 1.00: not measured"]);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        report.write_json(file.path()).unwrap();
+        let json = std::fs::read_to_string(file).unwrap();
+        assert!(json.contains("\"ratio_max\":1.25"));
     }
 }

@@ -8,11 +8,11 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
+use khactl_bench::figure::{Figure, Target, Unit};
 use khactl_lab::measure::now_us;
 use khactl_tests::{Hosts, Packages};
 use serde_json::json;
 
-use crate::figure::{Figure, Target, Unit};
 use crate::milestone::seconds_between;
 
 const HOSTS: [&str; 3] = ["cp1", "cp2", "cp3"];

@@ -5,13 +5,13 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use khactl_bench::figure::{Figure, Target, Unit};
 use khactl_lab::measure::now_us;
 use khactl_lab::{LabHost, Process, Signal};
 use khactl_model::facts::STABLE_MS;
 use khactl_tests::process::age;
 use khactl_tests::{Cluster, LONG, Random, SOON, until};
 
-use crate::figure::{Figure, Target, Unit};
 use crate::milestone::{Milestone, ca_file_of, seconds_between};
 use crate::recipe::Recipe;
 

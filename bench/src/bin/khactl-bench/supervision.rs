@@ -6,12 +6,12 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::ensure;
+use khactl_bench::figure::{Figure, Target, Unit};
 use khactl_lab::Signal;
 use khactl_lab::measure::now_us;
 use khactl_tests::Cluster;
 use khactl_tests::process::spent;
 
-use crate::figure::{Figure, Target, Unit};
 use crate::milestone::seconds_between;
 
 /// The length of a sample. CPU time has a resolution of 10 ms, which is 0.07 % of a core over it.

@@ -1,0 +1,4 @@
+//! The measurements and the report that the benchmarks share.
+
+pub mod figure;
+pub mod report;
