@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube build lab test test-all test-bench test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos fuzz soak sim package package-arm64 test-arm64 docs machine-test vagrant-test
+.PHONY: help setup setup-build rocksdb kube build lab test test-all test-bench test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 test-arm64 docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -28,7 +28,8 @@ ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|wo
 # Scripts that are newer than the check.
 SHELLCHECKED := scripts/arm64 scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
   tests/tests/e2e/firewalld.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
-  scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh
+  scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
+  scripts/conformance scripts/debian-packages tests/conformance/*.sh
 KHACTL_NODES ?= $(or $(KHACTL_WORKERS),2)
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
@@ -98,7 +99,8 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@echo "lint: lints"
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
-	@scripts/python-lint scripts/bench-backup.py tests/src/delay.py $(patsubst %,ansible/tests/%_test.py,join node routed)
+	@scripts/python-lint scripts/bench-backup.py tests/src/delay.py $(patsubst %,ansible/tests/%_test.py,join node routed) tests/conformance/*.py
+	@python3 -B tests/conformance/report_test.py --quiet
 	@scripts/vocabulary
 	@scripts/browser lint
 	@scripts/monitoring-lint
@@ -151,9 +153,8 @@ bench-balancer: build package ## compare the balancer's release build with hapro
 bench-backup: build kube package ## measure backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB against the manual procedure
 	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench-backup "$$mib"; done
 
-bench-operations: build kube package ## measure what writers and watches notice of an etcd restart, a CA rotation and an upgrade (ten minutes)
-	@$(ENV); cargo build --locked --workspace --bin khactl-bench-operations --test root_realtime
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-operations"
+bench-operations: build kube package ## measure what writers and watches notice of an etcd restart, a CA rotation and an upgrade, on kept and on new connections (twenty minutes)
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-operations
 
 bench-nodes: build kube package ## measure a node's join, its idle agent, a Pod's watch over a lost host, and 1,000 simulated node agents
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-nodes
@@ -175,6 +176,9 @@ soak: build kube ## long-running tests: a thousand crashes, a kill at every step
 chaos: setup build kube ## random faults and commands under a writer and the VIP oracle (KHACTL_CHAOS_MINUTES, KHACTL_SEED; as root)
 	@$(ENV); cargo build --locked --workspace --bin khactl-chaos --test root_realtime
 	@$(ENV); "$$CARGO_TARGET_DIR/debug/khactl-chaos" --logs "$$KHACTL_CACHE/chaos"
+
+conformance: setup build kube ## run upstream's 1.20 conformance tests on labs with nodes (FOCUS, PROCESSES; as root)
+	@FOCUS='$(subst ','\'',$(value FOCUS))' scripts/conformance
 
 fuzz: ## fuzz each of our parsers for five minutes (KHACTL_FUZZ_SECONDS, TARGETS)
 	@scripts/setup fuzz

@@ -570,6 +570,19 @@ mod tests {
     }
 
     #[test]
+    fn only_the_directory_of_iptables_extends_the_search_path() {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path().display();
+        let inherited = format!("/nonexistent:{directory}:{SEARCH_PATH}");
+        assert_eq!(search_path(&inherited), SEARCH_PATH);
+        std::fs::write(scratch.path().join("iptables"), "").unwrap();
+        assert_eq!(
+            search_path(&inherited),
+            format!("{SEARCH_PATH}:{directory}")
+        );
+    }
+
+    #[test]
     fn restarts_slow_down_but_never_end() {
         assert_eq!(
             [0, 1, 2, u32::MAX].map(|exits| restart_delay(exits).as_millis()),

@@ -2,6 +2,7 @@
 
 mod access;
 mod first_pod;
+mod host_port;
 mod joining;
 mod lifecycle;
 mod monitoring;
@@ -28,6 +29,7 @@ fn bare_hosts_become_nodes_and_run_pods() {
     joining::labels_and_taints_are_set(&cluster);
     monitoring::nodes_show_everywhere(&cluster);
     network::carries_traffic(&cluster);
+    host_port::answers_at_the_nodes_address(&cluster, "n2");
     network::a_killed_agent_restarts_no_container(&cluster);
     network::answers_during(&cluster, "the reboots", MayFail::AT_REBOOTS, || {
         operations::a_node_reboots_if_required(&cluster);
@@ -57,10 +59,10 @@ fn long_a_service_answers_through_a_lost_holder_an_upgrade_a_rotation_and_reboot
         },
     );
     network::answers_during(&cluster, "the upgrade", MayFail::AT_MOVES, || {
-        lifecycle::upgrade(&cluster)
+        lifecycle::upgrade(&cluster);
     });
     network::answers_during(&cluster, "the rotation", MayFail::AT_MOVES, || {
-        lifecycle::rotate_cas(&cluster)
+        lifecycle::rotate_cas(&cluster);
     });
     network::answers_during(&cluster, "the reboots", MayFail::AT_REBOOTS, || {
         operations::every_host_reboots(&cluster);
