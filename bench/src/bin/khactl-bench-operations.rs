@@ -80,20 +80,20 @@ fn measure(cluster: &Cluster, command: &str, client: Client, writers: usize) {
             .ok();
     }
     let summary = check.finish();
-    let writes = &summary.rows[&client];
-    for failure in &writes.failed {
+    let row = &summary.rows[&client];
+    for failure in &row.failed {
         eprintln!("{failure}");
     }
     println!(
         "| {} | {connections} | {} | {:.0?} | {} | {} | {} | {} | {:.2?} | {} |",
         words[..2].join(" "),
-        writes.served as u128 * 1000 / summary.took.as_millis(),
+        row.served as u128 * 1000 / summary.took.as_millis(),
         summary.took,
         summary.moves,
-        writes.at_moves,
-        writes.failed.len(),
-        writes.deferred,
-        writes.gap.0,
+        row.at_moves,
+        row.failed.len(),
+        row.deferred,
+        row.gap.0,
         summary.rows[&Client::Watch].missed,
     );
 }

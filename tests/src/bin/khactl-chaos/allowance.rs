@@ -26,7 +26,7 @@ pub(crate) fn may_fail(round: &Round, convergence: Duration) -> MayFail {
                 .map(|wave| wave.hold);
             // A faulty host's Pods stay in their Services, and it may have all replicas of CoreDNS.
             MayFail {
-                api_outage: MayFail::AT_FAILOVER.api_outage + partial.sum(),
+                api_outage: MayFail::AT_FAILOVER.api_outage + partial.sum::<Duration>(),
                 ..until_converged
             }
         }
