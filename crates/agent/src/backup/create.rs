@@ -168,7 +168,9 @@ pub(crate) async fn take<W: Write + Send + 'static>(
         ..host_error(CONTEXT, &error)
     };
     let (source, _) = source.current_member().await.map_err(etcd_failed)?;
-    let is_own = lineage::is_own_etcd(&member.cluster, &source).await;
+    let is_own = lineage::is_own_etcd(&member.cluster, &source)
+        .await
+        .map_err(etcd_failed)?;
     let mut snapshot = source.snapshot().await.map_err(etcd_failed)?;
     let lineage = lineage::of_snapshot(&member.cluster, &contents.state, snapshot.before)?;
     let (bundle_digest, etcd) = bundle_facts(&spec);

@@ -6,6 +6,7 @@ use khactl_backup::{
     Ancestor, Ancestry, Catalog, Checked, Entry, Keys, Lineage, Record, Signer, timeline,
 };
 use khactl_errors::codes;
+use khactl_host::HostError;
 use khactl_host::etcd::{EtcdClient, Position};
 use khactl_model::command::Command;
 use khactl_model::state::{ClusterState, EtcdStage};
@@ -102,15 +103,16 @@ pub(super) fn derive(cluster: &Cluster, state: &ClusterState, position: Position
 
 /// Whether `etcd` has this host's member. A cluster that was recovered in place has the same etcd cluster ID and certificates, and a
 /// former host that returns must not back up its data as the former cluster's.
-pub(super) async fn is_own_etcd(cluster: &Cluster, etcd: &EtcdClient) -> bool {
+///
+/// # Errors
+/// etcd does not list its members.
+pub(super) async fn is_own_etcd(cluster: &Cluster, etcd: &EtcdClient) -> Result<bool, HostError> {
     let own = cluster.host().map(|host| host.etcd);
     let Some(own) = own.filter(|own| own.stage == EtcdStage::Voter && own.member_id != 0) else {
-        return true;
+        return Ok(true);
     };
-    let members = etcd.member_list(false).await;
-    members.map_or(true, |members| {
-        members.iter().any(|member| member.id == own.member_id)
-    })
+    let members = etcd.member_list(false).await?;
+    Ok(members.iter().any(|member| member.id == own.member_id))
 }
 
 /// The error for a backup whose timeline cannot be recorded yet.
@@ -142,7 +144,11 @@ pub(super) fn of_snapshot(
 }
 
 async fn current(cluster: &Cluster) -> Option<Past> {
-    let position = async { create::etcd(CONTEXT, cluster).ok()?.position().await.ok() };
+    let position = async {
+        let voters = create::etcd(CONTEXT, cluster).ok()?;
+        let (etcd, position) = voters.current_member().await.ok()?;
+        is_own_etcd(cluster, &etcd).await.ok()?.then_some(position)
+    };
     let position = timeout(ETCD_TIMEOUT, position).await.ok().flatten()?;
     derive(cluster, &cluster.state(), position)
 }

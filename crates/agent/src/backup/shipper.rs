@@ -161,7 +161,9 @@ impl Shipper<'_> {
             .map_err(failed)?;
         let (etcd_id, state) = (position.cluster_id, self.member.cluster.state());
         let past = lineage::derive(&self.member.cluster, &state, position);
-        let is_own = lineage::is_own_etcd(&self.member.cluster, &etcd).await;
+        let is_own = lineage::is_own_etcd(&self.member.cluster, &etcd)
+            .await
+            .map_err(failed)?;
         let past = past
             .filter(|_| is_own)
             .ok_or_else(|| lineage::unsettled(CONTEXT))?;

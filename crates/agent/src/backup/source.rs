@@ -137,7 +137,7 @@ async fn verify_target(
             &cluster_id,
             (&wanted.keys, &[]),
             &ancestry.records,
-            Some(&scratch),
+            Some((&scratch, work::usable_space(&work.path("")))),
         )
         .await;
     let catalog = if is_own {

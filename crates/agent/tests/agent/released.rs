@@ -242,7 +242,8 @@ async fn a_target_without_a_lineage_restores_each_time_across_its_key_changes() 
     let cluster_id = target.clusters().await.unwrap().remove(0);
     let mut catalog = Catalog::read(&target, &cluster_id).await.unwrap();
     let scratch = at("archive");
-    let checked = catalog.check_lineage(&target, &cluster_id, (&keys, &[]), &[], Some(&scratch));
+    let scratch = Some((&*scratch, u64::MAX));
+    let checked = catalog.check_lineage(&target, &cluster_id, (&keys, &[]), &[], scratch);
     assert_eq!(checked.await, Checked::default());
     let catalog = catalog.history(None).unwrap();
     assert_eq!((catalog.ranges().len(), catalog.gaps().len()), (1, 0));

@@ -85,6 +85,11 @@ impl Catalog {
                 break;
             }
         }
+        // The retention must still see what the cluster's successors depend on.
+        let current = writers.first().map(|(writer, _)| *writer);
+        let mut successors = all.active_writers();
+        successors.retain(|other| all.writers(*other).iter().any(|w| Some(w.0) == current));
+        writers.extend(successors.into_iter().map(|writer| (writer, END)));
         all.within(&writers, &all.since(restored_at_ms))
     }
 

@@ -61,8 +61,15 @@ impl Catalog {
     ) -> Vec<String> {
         let own = self.exclusively_own(ancestry);
         let series = own.series();
-        let (links, bases): (Vec<_>, Vec<_>) =
+        let (links, mut bases): (Vec<_>, Vec<_>) =
             own.links(&series).into_iter().partition(Link::is_own);
+        // Former hosts that return after a recovery in place must leave the recovered cluster its base too.
+        let (all, timelines) = (self.known_to(ancestry), own.timelines());
+        let mut successors = all.series();
+        successors.retain(|other| {
+            !other.inherited.is_empty() && !timelines.iter().any(|id| other.owns(*id))
+        });
+        bases.extend(all.links(&successors).into_iter().filter(|l| !l.is_own()));
         let times = links.iter().map(|link| link.full);
         let (Some(last), Some(newest)) = (links.last(), times.max()) else {
             return Vec::new();

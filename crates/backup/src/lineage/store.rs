@@ -93,14 +93,15 @@ impl Catalog {
 
     /// [`Self::check_signatures`], and then compares each record that is not `known` with the one in a segment of its timeline.
     /// Unless `signers` is empty, the takeover of the newest known writer needs one of those fingerprints.
-    /// With `scratch`, an unused path for a download, an archive is read for a timeline that has neither segments nor a record.
+    /// With `scratch`, an unused path for a download and the bytes that fit there, an archive is read for a timeline that has neither
+    /// segments nor a record.
     pub async fn check_lineage(
         &mut self,
         target: &dyn Target,
         cluster_id: &str,
         (keys, signers): (&Keys, &[String]),
         known: &[Record],
-        scratch: Option<&Path>,
+        scratch: Option<(&Path, u64)>,
     ) -> Checked {
         // Other writers may have had keys that this cluster never had.
         let own = known
@@ -125,10 +126,10 @@ impl Catalog {
             let listed: Vec<_> = self.records().filter(|r| r.timeline == timeline).collect();
             let segments = self.samples(timeline);
             let mut repeated = in_segments(target, cluster_id, keys, &segments).await;
-            let fulls = self.fulls.iter().map(|(full, _)| *full);
+            let fulls = self.fulls.iter().copied();
             // 0.2.0 marks no kind, and repeats no record.
             let marked = fulls
-                .filter(|full| full.timeline == timeline && full.kind().is_some())
+                .filter(|(full, _)| full.timeline == timeline && full.kind().is_some())
                 .max();
             if let Some((scratch, full)) = scratch.zip(marked)
                 && repeated.is_none()
@@ -213,12 +214,15 @@ async fn in_archive(
     target: &dyn Target,
     cluster_id: &str,
     keys: &Keys,
-    full: FullName,
-    scratch: &Path,
+    (full, size): (FullName, u64),
+    (scratch, room): (&Path, u64),
 ) -> Option<Vec<Record>> {
     let (path, keys) = (full.path(cluster_id), keys.clone());
     let local = target.local_path(&path);
     if local.is_none() {
+        if size > room {
+            return None;
+        }
         target.get(&path, scratch, &|_| ()).await.ok()?;
     }
     let scratch = scratch.to_owned();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 
 use khactl_backup::{
     Ancestry, Branch, Catalog, Cause, Checked, Description, Directory, Entry, FullKind, FullName,
@@ -157,7 +158,7 @@ impl Site {
 
     async fn checked(&self, known: &[Record]) -> (Catalog, Checked) {
         let (mut catalog, scratch) = (self.listed().await, self.directory.path().join("archive"));
-        let scratch = known.is_empty().then_some(&*scratch);
+        let scratch = known.is_empty().then_some((&*scratch, u64::MAX));
         let checked = catalog
             .check_lineage(&self.target, CLUSTER, (&keys(), &[]), known, scratch)
             .await;
@@ -271,6 +272,37 @@ async fn a_recovery_in_place_continues_its_parent_only_up_to_the_fork() {
 }
 
 #[tokio::test]
+async fn former_hosts_that_return_leave_a_recovered_cluster_its_only_base() {
+    let restored = after(FIRST, Cause::CleanRestore, 5);
+    for (former, restored_at_ms) in [(vec![FIRST], 0), (vec![FIRST, restored], 90_000)] {
+        let (site, parent) = (Site::new(), former[former.len() - 1]);
+        let recovered = after(parent, Cause::RecoveryInPlace, 20);
+        let successor = [&former[..], &[recovered]].concat();
+        let base = site.full(&former, 10, 100).await;
+        site.segment(&former, (11, 18), 100).await;
+        site.segment(&successor, (19, 40), 115).await;
+        site.full(&former, 30, 120).await;
+        let newest = site.full(&former, 35, 130).await;
+        let left = async || {
+            let catalog = site.listed().await;
+            let seen = catalog
+                .clone()
+                .without_shared(&past(&former), restored_at_ms, false);
+            crate::catalog::without(&catalog, &pruned(&seen, &former))
+        };
+        let fulls = |catalog: &Catalog| Vec::from_iter(catalog.fulls.iter().map(|(full, _)| *full));
+
+        let rest = left().await;
+        assert_eq!(fulls(&rest), [base, newest]);
+        let history = rest.own(&past(&successor));
+        assert_eq!(site.restore(&history).await.unwrap(), (base, 40));
+
+        let own = site.full(&successor, 40, 140).await;
+        assert_eq!(fulls(&left().await), [newest, own]);
+    }
+}
+
+#[tokio::test]
 async fn a_timeline_of_0_2_between_two_recorded_ones_is_not_the_newest() {
     let site = Site::new();
     site.full(&[FIRST], 10, 100).await;
@@ -365,6 +397,67 @@ async fn a_timeline_without_segments_is_rebuilt_from_its_archive() {
         site.restore(&site.checked(&[]).await.0).await.unwrap(),
         (newest, 21)
     );
+}
+
+/// A directory whose objects have to be downloaded, as those of a bucket do.
+#[derive(Debug)]
+struct Remote<'a>(&'a Directory);
+
+#[async_trait::async_trait]
+impl Target for Remote<'_> {
+    async fn list(
+        &self,
+        directory: &str,
+        after: &str,
+        visit: &mut (dyn for<'a> FnMut(&'a str, u64) + Send),
+    ) -> khactl_backup::Result<()> {
+        self.0.list(directory, after, visit).await
+    }
+
+    async fn clusters(&self) -> khactl_backup::Result<Vec<String>> {
+        self.0.clusters().await
+    }
+
+    async fn put(&self, path: &str, file: &Path) -> khactl_backup::Result<()> {
+        self.0.put(path, file).await
+    }
+
+    async fn get(
+        &self,
+        path: &str,
+        into: &Path,
+        progress: &(dyn Fn(u64) + Send + Sync),
+    ) -> khactl_backup::Result<()> {
+        self.0.get(path, into, progress).await
+    }
+
+    async fn read(&self, path: &str) -> khactl_backup::Result<Vec<u8>> {
+        self.0.read(path).await
+    }
+
+    async fn delete(&self, paths: &[String]) -> khactl_backup::Result<()> {
+        self.0.delete(paths).await
+    }
+}
+
+#[tokio::test]
+async fn an_archive_is_downloaded_for_its_record_only_if_it_fits() {
+    let (site, recovered) = (Site::new(), after(FIRST, Cause::RecoveryInPlace, 20));
+    site.full(&[FIRST], 30, 100).await;
+    site.full(&[FIRST, recovered], 21, 110).await;
+    site.remove(Entry::Record(recovered)).await;
+    let (size, path) = (
+        site.listed().await.fulls[1].1,
+        site.directory.path().join("archive"),
+    );
+    for (room, fits) in [(size, true), (size - 1, false)] {
+        let (mut catalog, scratch) = (site.listed().await, Some((&*path, room)));
+        let checked = catalog
+            .check_lineage(&Remote(&site.target), CLUSTER, (&keys(), &[]), &[], scratch)
+            .await;
+        assert_eq!(checked.rebuilt.contains(&recovered.timeline), fits);
+        assert_eq!(checked.unconfirmed.contains(&recovered.timeline), !fits);
+    }
 }
 
 #[tokio::test]

@@ -145,7 +145,8 @@ impl<'a> Reader<'a> {
         let directory = tempfile::tempdir()
             .map_err(|cause| failed(Error::io("cannot create a temporary directory", cause)))?;
         let scratch = directory.path().join("archive");
-        let checked = catalog.check_lineage(&*target, &id, (&self.keys, &[]), &[], Some(&scratch));
+        let download = Some((&*scratch, u64::MAX));
+        let checked = catalog.check_lineage(&*target, &id, (&self.keys, &[]), &[], download);
         if let Some(warning) = checked.await.warning() {
             warn(&warning);
         }
