@@ -123,7 +123,8 @@ impl ProcessTree {
         Ok(found)
     }
 
-    /// Returns `leader`, the rest of its session, and all marked processes.
+    /// Returns `leader`, the rest of its session, and all marked processes, each once: at a second SIGTERM, a Kubernetes component
+    /// exits without finishing its requests.
     fn all(&self, leader: Option<&PidFd>) -> io::Result<Vec<PidFd>> {
         let mut found: Vec<PidFd> = self.marked()?.into_iter().map(|marked| marked.fd).collect();
         let Some(leader) = leader else {
@@ -141,6 +142,7 @@ impl ProcessTree {
         }
         // The session ID is only safe from reuse while the leader is alive.
         if !leader.has_exited()? {
+            found.retain(|marked| session.iter().all(|fd| fd.pid() != marked.pid()));
             found.extend(session);
         }
         Ok(found)
@@ -217,6 +219,31 @@ mod tests {
         let ticks = ProcessStat::of(pid).unwrap().start_ticks;
         assert!(open_recorded(pid, ticks).unwrap().is_some());
         assert!(open_recorded(pid, ticks + 1).unwrap().is_none());
+    }
+
+    #[test]
+    fn a_marked_session_leader_is_signaled_once() {
+        let tag = format!("{:016x}", khactl_sys::entropy::seed().unwrap());
+        let mut child = Command::new("setsid")
+            .args(["sleep", "600"])
+            .env(COMPONENT, "etcd")
+            .env(SUPERVISOR, &tag)
+            .spawn()
+            .unwrap();
+        let tree = ProcessTree::new(ComponentName::Etcd.into(), tag, String::new());
+        let deadline = khactl_sys::clock::monotonic() + Duration::from_secs(20);
+        let sleeps = |marked: &Marked| marked.stat.name == "sleep";
+        while !tree.marked().unwrap().iter().any(sleeps) {
+            assert!(khactl_sys::clock::monotonic() < deadline, "no process");
+            std::thread::yield_now();
+        }
+        let leader = PidFd::open(child.id()).unwrap();
+        let signaled = tree.signal(Some(&leader), Signal::TERM).unwrap();
+        child.wait().unwrap();
+        assert_eq!(
+            Vec::from_iter(signaled.iter().map(PidFd::pid)),
+            [child.id()]
+        );
     }
 
     #[test]
