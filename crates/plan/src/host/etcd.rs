@@ -83,10 +83,11 @@ impl Component for Etcd {
 /// A drain moves only new connections. An API server that stops gracefully also finishes the requests on the open ones and sends
 /// their clients elsewhere, so it stops before its etcd member does. It starts again once etcd is ready.
 ///
-/// Unless it restarts anyway, it keeps running if no other one serves, and under an alarm, with which it might not start again.
+/// An operation's turn lists the API server if it is to restart. A rollout's turn lists nothing, so the host decides: the API server
+/// keeps running if no other one serves, and under an alarm, with which it might not start again.
 fn stop_api_server_first(cx: &Cx<'_>, plan: &mut Plan) {
     let (etcd, server) = (ComponentName::Etcd, ComponentName::KubeApiserver);
-    let spares_clients = cx.state.host_in_turn() == Some(cx.host.id)
+    let spares_clients = cx.state.arguments.in_turn() == Some(cx.host.id)
         && cx.probe(server).is_some_and(|probe| probe.ready)
         && process::another_api_server_is_healthy(cx)
         && !cx.facts.etcd_alarm;

@@ -88,6 +88,16 @@ fn is_ready(cx: &ClusterCx<'_>, host: &Host, component: ComponentName) -> bool {
         .is_some_and(|found| found.state == ComponentState::Ready)
 }
 
+/// Whether the host's API server serves, and another one can take its clients. Under an alarm it might not start again.
+pub(super) fn can_spare_api_server(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    let mut serving = targets(cx, ComponentName::KubeApiserver, "");
+    serving.retain(|other| is_ready(cx, other, ComponentName::KubeApiserver));
+    let health = cx.etcd_health(host);
+    serving.len() > 1
+        && serving.iter().any(|other| other.id == host.id)
+        && health.is_some_and(|health| health.alarms.is_empty())
+}
+
 /// Why the quorum cannot spare `host`, given that a member in maintenance may be powered off at any time.
 pub(super) fn relies_on_maintenance(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
     let mut others = cx.hosts();

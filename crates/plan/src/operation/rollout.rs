@@ -143,7 +143,13 @@ impl Rolling for Turn {
 fn drain_next(cx: &ClusterCx<'_>) -> Step {
     // Update failing hosts first, because the others wait for them.
     let Some(next) = pending_hosts(cx).into_iter().min_by_key(|host| {
-        let restarted = changed(cx, host).unwrap_or_default();
+        let mut restarted = changed(cx, host).unwrap_or_default();
+        // A renewal changes no spec.
+        restarted.extend(
+            cx.report(host.id)
+                .iter()
+                .flat_map(|report| &report.outdated),
+        );
         (
             failing(cx, host).is_empty(),
             rolling::moves_a_role(cx, host, restarted),

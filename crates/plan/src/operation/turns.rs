@@ -8,7 +8,8 @@ use khactl_model::facts::{ComponentReport, HostReport};
 use khactl_model::state::{DRAIN, Host, Operation, RESTART};
 
 use super::health::{
-    RestartVerdict, check_host_restart, is_healthy, relies_on_maintenance, unready,
+    RestartVerdict, can_spare_api_server, check_host_restart, is_healthy, relies_on_maintenance,
+    unready,
 };
 use super::rolling::{self, Policy, Rolling};
 use crate::cluster::cx::ClusterCx;
@@ -149,9 +150,18 @@ impl Rolling for Turns<'_> {
         self.check_gate(cx, host, &self.record.restarts().collect::<Vec<_>>())
     }
 
-    fn start(&self, _: &ClusterCx<'_>, host: &Host) -> Step {
+    /// A drain moves only new connections, so the API server restarts with its etcd member, which moves the open ones.
+    fn start(&self, cx: &ClusterCx<'_>, host: &Host) -> Step {
         let step = self.current_step().replacen(DRAIN, RESTART, 1);
-        self.advance(step, host, self.record.components.clone(), "restarts")
+        let restarts = |wanted| self.record.restarts().any(|name| name == wanted);
+        let mut components = self.record.components.clone();
+        if restarts(ComponentName::Etcd)
+            && !restarts(ComponentName::KubeApiserver)
+            && can_spare_api_server(cx, host)
+        {
+            components.push(ComponentName::KubeApiserver);
+        }
+        self.advance(step, host, components, "restarts")
     }
 
     fn pending(&self, _: &ClusterCx<'_>, host: &Host, report: &HostReport) -> Option<Step> {
@@ -159,14 +169,8 @@ impl Rolling for Turns<'_> {
             .then(|| Step::Wait(format!("{} restarts its components", host.name), None))
     }
 
-    /// Includes an API server that has stopped for its etcd member's restart.
-    fn verifies(&self, cx: &ClusterCx<'_>, component: &ComponentReport) -> bool {
-        let restarts = |wanted| self.record.restarts().any(|name| name == wanted);
-        let host_id = self.record.cursor.filter(|_| restarts(ComponentName::Etcd));
-        let etcd = host_id.and_then(|id| cx.component(id, ComponentName::Etcd));
-        restarts(component.name)
-            || (component.name == ComponentName::KubeApiserver
-                && etcd.is_some_and(|etcd| component.ran_ms <= etcd.ran_ms))
+    fn verifies(&self, _: &ClusterCx<'_>, component: &ComponentReport) -> bool {
+        self.record.restarts().any(|name| name == component.name)
     }
 
     fn work(&self) -> String {

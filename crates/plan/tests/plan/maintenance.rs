@@ -23,13 +23,13 @@ fn set(cluster: &mut FakeCluster, change: impl Fn(u64, &mut EtcdHealth)) {
     }
 }
 
-fn size(cluster: &mut FakeCluster, db_mib: u64, used_mib: u64) {
+pub(crate) fn size(cluster: &mut FakeCluster, db_mib: u64, used_mib: u64) {
     set(cluster, |_, health| {
         (health.db_bytes, health.used_bytes) = (db_mib << 20, used_mib << 20);
     });
 }
 
-fn alarm(cluster: &mut FakeCluster, kind: &str, named: &str) {
+pub(crate) fn alarm(cluster: &mut FakeCluster, kind: &str, named: &str) {
     let alarm = EtcdAlarm {
         kind: kind.to_owned(),
         member_id: format!("{:x}", cluster.host(named).etcd.member_id),

@@ -2,6 +2,7 @@
 
 use khactl_model::command::{Command, OperationKind, StepState};
 use khactl_model::component::ComponentName::{Etcd, Khavip, KubeApiserver, KubeScheduler};
+use khactl_model::etcd::NOSPACE;
 use khactl_model::state::{EtcdStage, OperationState, Role};
 use khactl_plan::effect::Effect;
 use khactl_plan::operation::{
@@ -9,6 +10,7 @@ use khactl_plan::operation::{
 };
 
 use crate::fake::FakeCluster;
+use crate::maintenance::{alarm, size};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -121,10 +123,27 @@ fn a_restart_of_etcd_ends_at_an_api_server_that_does_not_start_again() {
 }
 
 #[test]
+fn a_restart_of_etcd_does_not_depend_on_an_api_server_that_was_failing_before() {
+    let mut cluster = at_level_1(3);
+    cluster.propose(begin_restart(Etcd, "cp2"));
+    for _ in 0..60 {
+        cluster.exit("cp2", KubeApiserver, 3);
+        cluster.round();
+    }
+    assert_eq!(
+        journal(&cluster),
+        [(OperationKind::Restart, OperationState::Done)]
+    );
+}
+
+#[test]
 fn the_only_api_server_and_one_under_an_alarm_outlive_their_etcd() {
-    for (hosts, alarm) in [(1, false), (3, true)] {
+    for (hosts, has_alarm) in [(1, false), (3, true)] {
         let mut cluster = at_level_1(hosts);
-        cluster.facts.get_mut("cp1").unwrap().etcd_alarm = alarm;
+        if has_alarm {
+            alarm(&mut cluster, NOSPACE, "cp1");
+            size(&mut cluster, 2_048, 2_048);
+        }
         cluster.propose(begin_restart(Etcd, "cp1"));
         finish(&mut cluster);
         assert_eq!(

@@ -129,6 +129,25 @@ fn arguments_of_another_khad_come_to_one_host_after_the_other() {
     assert_eq!(cluster.plan_cluster().status, Status::Ready);
 }
 
+#[test]
+fn a_rollout_restarts_etcd_last_on_its_leader_and_stops_each_api_server_first() {
+    for has_alarm in [false, true] {
+        let mut cluster = three();
+        for facts in cluster.facts.values_mut() {
+            let etcd = facts.processes.get_mut(&ComponentName::Etcd).unwrap();
+            etcd.digest = "another khad's".to_owned();
+            facts.etcd_alarm = has_alarm;
+        }
+        let started: Vec<_> = (0..ROUNDS).flat_map(|_| round(&mut cluster)).collect();
+        let hosts = |wanted| -> Vec<&str> {
+            let of = started.iter().filter(|(_, name)| *name == wanted);
+            of.map(|(host, _)| host.as_str()).collect()
+        };
+        assert_eq!(hosts(ComponentName::Etcd), ["cp2", "cp3", "cp1"]);
+        assert_eq!(hosts(APISERVER).len(), if has_alarm { 0 } else { 3 });
+    }
+}
+
 /// The outdated arguments may be why a component is unready, and would then affect all hosts.
 #[test]
 fn unready_components_with_another_khads_arguments_restart_first_and_one_at_a_time() {
