@@ -29,7 +29,7 @@ use khactl_pki::SealingKey;
 /// How long a change may wait for a leader.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// For how many election timeouts other calls to the leader wait. An election takes the lost leader's lease and one timeout, and a
-/// split vote up to two more. Without a quorum, a refusal is delayed by this much.
+/// split vote up to two more. Without a quorum, a refusal is delayed by this much, up to [`PROPOSE_TIMEOUT`].
 const ELECTION_WAIT_TIMEOUTS: u64 = 5;
 
 /// Reads and changes the replicated state, and connects to the other agents.
@@ -263,7 +263,8 @@ impl Cluster {
         F: Future<Output = Result<T, AgentError>>,
     {
         let leader = || self.raft.leader().map(|peer| peer.id);
-        let wait = Duration::from_millis(self.record.raft.election_max_ms * ELECTION_WAIT_TIMEOUTS);
+        let wait = Duration::from_millis(self.record.raft.election_max_ms * ELECTION_WAIT_TIMEOUTS)
+            .min(PROPOSE_TIMEOUT);
         let began = khactl_sys::clock::boottime();
         let elapsed = || khactl_sys::clock::boottime().saturating_sub(began);
         loop {

@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const STUCK_MS: u64 = 10_000;
 /// Longer than the interval of reports, and shorter than a follower waits for the leader's status.
 const FIRST_REPORT_MS: u64 = 1_200;
+/// How long a restarted agent waits for its first probes. Its last report is still fresh meanwhile.
+const FIRST_PROBE_MS: u64 = REPORT_FRESH_MS - 1_000;
 
 /// A follower that lacks entries of the leader's log.
 #[derive(Debug, Clone, Copy)]
@@ -192,7 +194,7 @@ pub(crate) fn is_premature(report: &HostReport, running_ms: u64) -> bool {
         .components
         .iter()
         .filter(|found| found.ran_ms > running_ms);
-    running_ms < FIRST_REPORT_MS
+    running_ms < FIRST_PROBE_MS
         && adopted.any(|found| {
             found.state != ComponentState::Ready
                 || (found.name == ComponentName::Etcd && report.etcd.is_none())
@@ -237,7 +239,7 @@ mod tests {
             (Starting, 60_000, 10, true),
             (Ready, 60_000, 10, false),
             (Starting, 5, 10, false),
-            (Starting, 60_000, FIRST_REPORT_MS, false),
+            (Starting, 60_000, FIRST_PROBE_MS, false),
         ] {
             let mut report = report(1);
             report
