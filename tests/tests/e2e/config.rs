@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use khactl_lab::Signal;
 use khactl_model::command::Command;
-use khactl_tests::{Cluster, LONG, Outcome, SOON, SPEC, Tier, tier, until};
+use khactl_tests::{Cluster, LONG, MayFail, Outcome, SOON, SPEC, Tier, tier, until};
 
 const KEY: &str =
     "{secretbox: {keys: [{name: first, secret: MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=}]}}";
@@ -39,8 +39,10 @@ fn no_change_of_the_spec_loses_data_or_leaves_a_host_unsupervised() {
     if tier() > Tier::Quick {
         encryption_is_turned_off_by_the_safe_procedure(&cluster);
     }
-    a_spec_of_a_newer_agent_stops_no_supervision(&cluster);
-    a_follower_that_takes_no_entries_is_reported(&cluster);
+    cluster.serves_during("faults of the agents", MayFail::AT_MOVES, || {
+        a_spec_of_a_newer_agent_stops_no_supervision(&cluster);
+        a_follower_that_takes_no_entries_is_reported(&cluster);
+    });
     a_reset_spares_a_mounted_share(&cluster);
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use khactl_lab::Signal;
 use khactl_model::status::OperationStatus;
-use khactl_tests::availability::Load;
+use khactl_tests::availability::{Client, Load};
 use khactl_tests::{Availability, Cluster, LONG, MayFail, SOON, SPEC, Writer, until};
 
 use crate::sizes;
@@ -58,8 +58,9 @@ fn a_single_host_asks_first(cluster: &Cluster) {
 
 fn a_restart_outlives_its_command_a_pause_and_its_leader(cluster: &Cluster) {
     cluster.step("etcd restarts; the command is killed, and the restart is paused");
-    let (before, controllers) = (
+    let (before, servers, controllers) = (
         pids(cluster, "etcd"),
+        pids(cluster, "kube-apiserver"),
         pids(cluster, "kube-controller-manager"),
     );
     let command = cluster.start("cp2", "khactl", &["restart", "etcd"]);
@@ -93,14 +94,16 @@ fn a_restart_outlives_its_command_a_pause_and_its_leader(cluster: &Cluster) {
     assert_eq!(untouched.count(), HOSTS - 1, "it continued");
     cluster.khactl("cp1", &["operation", "resume", &id]).ok();
     await_done(cluster, "restart");
-    let after = pids(cluster, "etcd");
-    assert!(
-        before
-            .iter()
-            .zip(&after)
-            .all(|(before, after)| before != after),
-        "{before:?} {after:?}"
-    );
+    for (name, before) in [("etcd", before), ("kube-apiserver", servers)] {
+        let after = pids(cluster, name);
+        assert!(
+            before
+                .iter()
+                .zip(&after)
+                .all(|(before, after)| before != after),
+            "{name}: {before:?} {after:?}"
+        );
+    }
     assert_eq!(pids(cluster, "kube-controller-manager"), controllers);
 }
 
@@ -164,6 +167,7 @@ fn a_restart_without_a_drain_fails_the_availability_check(cluster: &Cluster) {
     });
     let summary = availability.finish();
     cluster.step(&format!("clients without a drain: {summary}"));
+    assert_ne!(summary.rows[&Client::Keeping].failed, [""; 0]);
     assert_ne!(summary.violations(MayFail::AT_MOVES), [""; 0]);
     cluster.await_ready(HOSTS);
 }

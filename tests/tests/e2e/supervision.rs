@@ -23,8 +23,10 @@ fn components_survive_their_own_faults_and_those_of_their_supervisor() {
     cluster.serves_during("a hang", MayFail::AT_FAILOVER, || {
         a_hung_component_is_restarted(cluster, "kube-apiserver");
     });
-    a_crash_loop_is_reported_with_its_cause(cluster);
-    arguments_roll_out_and_bad_ones_stop_at_the_first_host(cluster);
+    cluster.serves_during("a failing scheduler", MayFail::NOTHING, || {
+        a_crash_loop_is_reported_with_its_cause(cluster);
+        arguments_roll_out_and_bad_ones_stop_at_the_first_host(cluster);
+    });
     logs_are_read_from_any_host(cluster);
     an_operators_own_readiness_probe_counts_for_every_balancer(cluster);
     cluster.serves_during("restarts of khad", MayFail::NOTHING, || {

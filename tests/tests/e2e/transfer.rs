@@ -8,6 +8,8 @@ use khactl_lab::{Signal, VIP};
 use khactl_tests::{Cluster, LONG, MayFail, SOON, SPEC, SmallDisk, until};
 use serde_json::{Value, json};
 
+type Part = fn(&Cluster);
+
 const HOSTS: usize = 3;
 
 /// The size of a sparse image: more than the cluster ever writes.
@@ -30,14 +32,14 @@ fn the_vip_and_the_leadership_go_where_they_are_sent_and_a_killed_khavip_comes_b
     cluster.form(&cluster.spec());
     control_planes_that_start_leave_the_holder_alone(&cluster);
     let (planned, fault) = (MayFail::AT_MOVES, MayFail::AT_FAILOVER);
-    let parts: [(fn(&Cluster), MayFail); 12] = [
+    let parts: [(Part, MayFail); 12] = [
         (the_vip_goes_to_every_host, planned),
         (a_transfer_that_another_host_wins_is_repeated, fault),
         (a_disk_that_stalls_does_not_cost_its_host_the_vip, fault),
         (an_impossible_transfer_is_refused_with_its_cause, fault),
         (the_leadership_goes_to_every_host, planned),
-        (the_spec_changes_while_the_cluster_runs, fault),
-        (the_balancers_change_while_the_cluster_runs, fault),
+        (the_spec_changes_while_the_cluster_runs, planned),
+        (the_balancers_change_while_the_cluster_runs, planned),
         (a_killed_khavip_is_released_and_started_again, fault),
         (
             a_khavip_killed_while_khad_is_dead_is_released_by_the_next_khad,
@@ -51,7 +53,7 @@ fn the_vip_and_the_leadership_go_where_they_are_sent_and_a_killed_khavip_comes_b
         // The previous part may have caused an election, or left a khavip in its quiet period.
         cluster.await_ready(HOSTS);
         cluster.await_whole_lease(HOSTS);
-        cluster.serves_during("that", may_fail, || part(&cluster));
+        cluster.serves_during("this part", may_fail, || part(&cluster));
         one_holder_at_any_time(&oracle);
     }
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use khactl_tests::{BundleCopy, Cluster, bundle_of, bundle_versions};
+use khactl_tests::{BundleCopy, Cluster, MayFail, bundle_of, bundle_versions};
 
 use super::upgrade::{apply, with_older_etcd};
 
@@ -50,7 +50,9 @@ fn long_members_take_a_snapshot_and_the_next_etcd_is_tried_before_a_minor_upgrad
     }
 
     cluster.step("the real one starts on the copy, and then on every member");
-    let printed = apply(&cluster, &next.path()).ok();
+    let printed = cluster.serves_during("the upgrade", MayFail::AT_MOVES, || {
+        apply(&cluster, &next.path()).ok()
+    });
     assert!(
         printed.contains("etcd-check") && !printed.contains("was not tried"),
         "{printed}"

@@ -3,7 +3,7 @@
 mod addresses;
 mod components;
 
-use khactl_tests::{Cluster, Outcome, SOON, SPEC};
+use khactl_tests::{Cluster, MayFail, Outcome, SOON, SPEC};
 
 const VIP: &str = "10.77.0.100";
 
@@ -21,9 +21,11 @@ fn long_three_hosts_change_their_names_addresses_and_components_and_keep_their_d
     cluster.await_ready(3);
     cluster.put("kept");
 
-    components::invalid_changes_restart_nothing(&cluster);
-    components::one_rollout_configures_the_api_servers(&cluster, &mut spec);
-    components::a_file_cannot_drop_a_key_in_use(&cluster, &spec);
+    cluster.serves_during("a rollout", MayFail::AT_MOVES, || {
+        components::invalid_changes_restart_nothing(&cluster);
+        components::one_rollout_configures_the_api_servers(&cluster, &mut spec);
+        components::a_file_cannot_drop_a_key_in_use(&cluster, &spec);
+    });
     addresses::the_vip_and_the_names_change_without_a_restart(&cluster, &mut spec);
     addresses::the_leader_moves(&cluster);
     addresses::the_last_host_moves(&cluster);
