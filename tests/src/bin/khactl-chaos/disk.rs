@@ -22,9 +22,10 @@ const CORRUPT_BYTES: u64 = 16 << 10;
 pub(crate) struct Disk<'a>(pub(crate) &'a LabHost);
 
 impl Disk<'_> {
-    /// Gives the host an empty disk.
+    /// Gives the host an empty disk, and removes its files as a node.
     pub(crate) fn create(&self) -> Result<()> {
         self.0.kill()?;
+        remove(&self.0.layout().disk.join("node"))?;
         self.0.boot()?;
         self.shell(&format!(
             "rm -rf /var/log/khactl/disk; mkdir /var/log/khactl/disk; truncate -s 6G {IMAGE}; mkfs.ext4 -q -m 0 {IMAGE}"
