@@ -290,7 +290,8 @@ async fn former_hosts_that_return_leave_a_recovered_cluster_its_only_base() {
                 .without_shared(&past(&former), restored_at_ms, false);
             crate::catalog::without(&catalog, &pruned(&seen, &former))
         };
-        let fulls = |catalog: &Catalog| Vec::from_iter(catalog.fulls.iter().map(|(full, _)| *full));
+        let fulls =
+            |catalog: &Catalog| -> Vec<_> { catalog.fulls.iter().map(|(full, _)| *full).collect() };
 
         let rest = left().await;
         assert_eq!(fulls(&rest), [base, newest]);
@@ -446,11 +447,11 @@ async fn an_archive_is_downloaded_for_its_record_only_if_it_fits() {
     site.full(&[FIRST], 30, 100).await;
     site.full(&[FIRST, recovered], 21, 110).await;
     site.remove(Entry::Record(recovered)).await;
-    let (size, path) = (
+    let (bytes, path) = (
         site.listed().await.fulls[1].1,
         site.directory.path().join("archive"),
     );
-    for (room, fits) in [(size, true), (size - 1, false)] {
+    for (room, fits) in [(bytes, true), (bytes - 1, false)] {
         let (mut catalog, scratch) = (site.listed().await, Some((&*path, room)));
         let checked = catalog
             .check_lineage(&Remote(&site.target), CLUSTER, (&keys(), &[]), &[], scratch)

@@ -241,7 +241,7 @@ mod tests {
         let signaled = tree.signal(Some(&leader), Signal::TERM).unwrap();
         child.wait().unwrap();
         assert_eq!(
-            Vec::from_iter(signaled.iter().map(PidFd::pid)),
+            signaled.iter().map(PidFd::pid).collect::<Vec<_>>(),
             [child.id()]
         );
     }
