@@ -29,6 +29,7 @@ class ExpectedFailure:
     test: str
     message: str
     reason: str
+    intermittent: bool = False
 
 
 Expectations = dict[str, ExpectedFailure]
@@ -93,7 +94,9 @@ def verdict_of(test: str, results: Results, expected: Expectations) -> tuple[Ver
         return Verdict.NO_RESULT, "The test skipped itself, or the run was cut short."
     failure, listed = results[test], expected.get(test)
     if failure is None:
-        return (Verdict.UNEXPECTED_PASS, "Remove it from expected-failures.toml.") if listed else (Verdict.PASSED, "")
+        if listed and not listed.intermittent:
+            return Verdict.UNEXPECTED_PASS, "Remove it from expected-failures.toml."
+        return Verdict.PASSED, ""
     if listed and listed.message in one_line(failure):
         return Verdict.EXPECTED_FAILURE, listed.reason
     return Verdict.UNEXPECTED_FAILURE, re.sub(r"\S*/k8s.io/kubernetes/", "", failure)[:600]

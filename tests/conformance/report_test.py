@@ -45,6 +45,15 @@ class Report(unittest.TestCase):
             with self.subTest(what):
                 self.assertFalse(accepted(cases))
 
+    def test_an_intermittent_failure_may_pass_but_not_fail_differently(self) -> None:
+        listed = {"racy": report.ExpectedFailure("racy", "too early", "A race.", intermittent=True)}
+        for failure, verdict in [
+            (None, report.Verdict.PASSED),
+            ("too early", report.Verdict.EXPECTED_FAILURE),
+            ("timeout", report.Verdict.UNEXPECTED_FAILURE),
+        ]:
+            self.assertEqual(report.verdict_of("racy", {"racy": failure}, listed)[0], verdict)
+
     def test_a_wrong_selection_is_refused(self) -> None:
         self.assertRaisesRegex(SystemExit, "no conformance test", accepted, PASS, focus="other")
         self.assertRaisesRegex(SystemExit, "not a regular expression", accepted, PASS, focus="(")
