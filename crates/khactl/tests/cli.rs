@@ -112,6 +112,7 @@ fn cluster() -> ClusterStatus {
             lease_refused: 12,
             lease_replayed: 3,
             etcd_free_bytes: None,
+            impaired: None,
         }],
         problems: vec![Problem {
             code: "KHA3100".into(),

@@ -24,6 +24,8 @@ pub const OPERATION: &str = "operation";
 pub const CHANGE: &str = "change";
 /// A backup target lacks changes that etcd no longer has.
 pub const BACKUP_GAP: &str = "backup-gap";
+/// A host has given up a role because it is impaired or poorly connected.
+pub const ROLE_MOVED: &str = "role-moved";
 /// Audit: a call that needs more than the reader role.
 pub const CALL: &str = "call";
 /// Audit: a call that the user's role does not allow.
@@ -32,7 +34,7 @@ pub const DENIED: &str = "denied";
 pub const WRITE: &str = "write";
 
 /// Every kind.
-pub const KINDS: [&str; 14] = [
+pub const KINDS: [&str; 15] = [
     VIP_ACQUIRED,
     VIP_RELEASED,
     LEADER_ELECTED,
@@ -44,6 +46,7 @@ pub const KINDS: [&str; 14] = [
     OPERATION,
     CHANGE,
     BACKUP_GAP,
+    ROLE_MOVED,
     CALL,
     DENIED,
     WRITE,

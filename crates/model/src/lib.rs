@@ -7,6 +7,7 @@ pub mod component;
 pub mod etcd;
 pub mod event;
 pub mod facts;
+pub mod health;
 pub mod leader_lease;
 pub mod manifests;
 pub mod metrics;

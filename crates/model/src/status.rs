@@ -65,6 +65,9 @@ pub struct ClusterStatus {
     /// The members and nodes in maintenance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub maintenance: Vec<String>,
+    /// The links between the members; absent if an older agent leads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<crate::health::NetworkStatus>,
 }
 
 /// etcd's timing profile, and what the slowest host measures.
@@ -180,6 +183,9 @@ pub struct HostStatus {
     /// The free space of the file system with its etcd data; absent while it does not report that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_free_bytes: Option<u64>,
+    /// What is much worse on this host than on the others: `network`, `disk`, `cpu` or `api-server`. Absent if nothing is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impaired: Option<String>,
 }
 
 /// A component of a host.

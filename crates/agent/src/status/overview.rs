@@ -173,6 +173,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         etcd_timing: None,
         nodes: None,
         maintenance: state.nodes.maintenance.keys().cloned().collect(),
+        network: None,
     };
     status.advisories = khactl_plan::spec::features::advisories(&status);
     status
@@ -294,6 +295,7 @@ fn host_status(view: &View<'_>, host: &Host, report: Option<&HostReport>) -> Hos
         lease_replayed: measured.map_or(0, |m| m.replayed),
         feature_level: report.map(|r| r.feature_level),
         etcd_free_bytes: report.and_then(|r| r.etcd_free_bytes),
+        impaired: None,
     }
 }
 

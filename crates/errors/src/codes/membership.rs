@@ -234,5 +234,12 @@ sections! {
         LEADER_TRANSFER_FAILED = "KHA2213",
             "The target did not become leader in time.",
             "Check the current leader with `khactl status`, then retry.";
+        ETCD_TARGET_INELIGIBLE = "KHA2214",
+            "The target cannot lead etcd: it has no voting member, its data is in doubt, or khactl would move the leadership away \
+             again.",
+            "Choose another host. `khactl status` shows what is wrong with this one.";
+        ETCD_MOVE_FAILED = "KHA2215",
+            "etcd has no leader that can be reached, or the target did not become its leader in time.",
+            "Check etcd's members with `khactl status` and the links with `khactl network`, then retry.";
     }
 }

@@ -37,6 +37,20 @@ sections! {
         VIP_UNREACHABLE = "KHA3109",
             "A control-plane host has been unable to connect to the routed VIP for ten seconds, although another host holds it.",
             "Check [the holder's routing daemon](routed.md#troubleshooting) or `vip.onAcquire`, the routers and the firewalls.";
+        HOST_IMPAIRED = "KHA3110",
+            "A host's network, disk, CPU or API server is much slower than those of the other hosts, loses packets or is stuck. The \
+             host keeps its votes and its data.",
+            "Fix the cause that the message names. `khactl network` shows the measurements: see [Half-broken hosts](impaired.md).";
+        LINK_IMPAIRED = "KHA3111",
+            "The link between two members is down, slow or lossy, drops large packets or blocks a port, although both are running.",
+            "Check the switches, routers and firewalls between the two. Do not remove either host.";
+        GATEWAY_LOST = "KHA3112",
+            "A host's gateway, or every address in `vip.track`, does not answer ARP or neighbor discovery. Clients behind it cannot \
+             reach a VIP on that host.",
+            "Check the host's switch port and VLAN. If no host reaches the gateway, check the gateway.";
+        STATUS_PARTIAL = "KHA3113",
+            "The leader did not answer, so the status shows only what the queried host knows.",
+            "Run `khactl status` on another host, and `khactl network` to see the links.";
         ON_ACQUIRE_FAILED = "KHA3119",
             "The command in `vip.onAcquire` fails on the VIP's holder, so the provider may deliver the VIP to another host.",
             "Read its output with `khactl logs khavip` on that host. If only that host is affected, run `khactl vip transfer`.";

@@ -336,6 +336,7 @@ mod tests {
             lease_refused: 0,
             lease_replayed: 0,
             etcd_free_bytes: None,
+            impaired: None,
         }
     }
 
@@ -344,6 +345,7 @@ mod tests {
             etcd_timing: None,
             nodes: None,
             maintenance: Vec::new(),
+            network: None,
             feature_level: 0,
             advisories: Vec::new(),
             backup: None,

@@ -1,0 +1,130 @@
+//! What the members measure of themselves and of each other, and how the status shows it.
+
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One member's measurements. The members pass them on to each other, so that no single link or host is needed to see all of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Observation {
+    pub host_id: u64,
+    /// Tells two observations of one host apart. Only that host's clock can interpret it.
+    pub made_ms: u64,
+    /// By the peer's host ID. A peer with an older agent has no entry.
+    pub links: BTreeMap<u64, LinkFact>,
+    /// Synchronous writes to the disk with etcd's data.
+    pub disk: Option<Timing>,
+    /// How late the agent's timers fire.
+    pub cpu: Option<Timing>,
+    /// Readiness checks of its API server, which include a read from etcd. `None` while that server starts or stops.
+    pub api: Option<Timing>,
+    /// Work of khactl's own, such as a backup, loads the host.
+    pub busy: bool,
+    /// `None`: it has no gateway that answers ARP or neighbor discovery, or cannot hold the VIP.
+    pub gateway: Option<GatewayFact>,
+    /// `None`: its etcd member does not answer.
+    pub etcd: Option<EtcdFact>,
+    /// Its own balancer finds its API server healthy.
+    pub serves_api: bool,
+    pub holds_vip: bool,
+    /// Its khavip could acquire the VIP.
+    pub can_hold_vip: bool,
+    /// It has found itself impaired, and has not recovered yet.
+    pub impaired: bool,
+    /// The hosts whose etcd data a comparison or an alarm has put in doubt.
+    pub suspect_data: BTreeSet<u64>,
+}
+
+/// The probes from one member to another.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkFact {
+    /// Round trips with packets of the path's full size, on the agents' port.
+    pub timing: Timing,
+    /// Small packets pass although full-size ones do not.
+    pub small_pass: bool,
+    /// Then: the largest IP packet that passes, once it has been measured.
+    pub largest_packet: Option<u16>,
+    /// For how long etcd's peer port has not answered a full-size request.
+    pub etcd_failing_ms: u64,
+    /// For how long the peer's API server has failed this host's health checks.
+    pub api_failing_ms: u64,
+    /// For how long the peer has held the VIP without accepting this host's connections to it, after it had done so.
+    pub vip_failing_ms: u64,
+    /// For how long no datagram of the VIP's lease has arrived from the peer.
+    pub lease_silent_ms: u64,
+}
+
+/// The recent results of one kind of probe.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Timing {
+    pub probes: u32,
+    pub median_us: u32,
+    /// The probes that failed or took much longer than the median, and their total time.
+    pub late: u32,
+    pub late_ms: u32,
+    /// For how long no probe has succeeded; 0 between two that do.
+    pub failing_ms: u64,
+}
+
+/// A host's way to the clients.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GatewayFact {
+    /// The next hops of its default route, or the addresses of `vip.track`.
+    pub addresses: Vec<String>,
+    /// For how long none of them has answered.
+    pub silent_ms: u64,
+    /// One of them has answered before.
+    pub has_answered: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EtcdFact {
+    pub is_leader: bool,
+    pub has_leader: bool,
+    pub term: u64,
+}
+
+/// The links between the members, and each member's own measurements. Scripts depend on these fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkStatus {
+    /// One entry for each member.
+    pub hosts: Vec<HostMeasurements>,
+    /// One entry for each ordered pair of members.
+    pub links: Vec<LinkStatus>,
+}
+
+/// A figure is `None` if it is not measured: the host is down, has an older agent, or has no such component.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostMeasurements {
+    pub name: String,
+    /// The median time of a synchronous write.
+    pub disk_us: Option<u32>,
+    /// The median delay of the agent's timers.
+    pub cpu_us: Option<u32>,
+    /// The median time of a readiness check of its API server.
+    pub api_us: Option<u32>,
+    /// Whether its gateway, or an address of `vip.track`, answers.
+    pub reaches_gateway: Option<bool>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkStatus {
+    /// The host that measures.
+    pub from: String,
+    pub to: String,
+    /// `ok`, `down`, `mtu`, `blocked`, `lossy`, `slow` or `unknown`.
+    pub state: String,
+    /// The fault and its figure, such as `loses packets larger than 1,450 bytes`; empty for `ok` and `unknown`.
+    pub detail: String,
+    /// The median round trip; `None` without a recent answer.
+    pub round_trip_us: Option<u32>,
+    /// The share of recent probes that failed or were late.
+    pub late_percent: Option<u8>,
+}
