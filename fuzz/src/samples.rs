@@ -90,6 +90,10 @@ pub(crate) fn logs() -> Vec<Vec<u8>> {
             emulate: true,
         }),
         Command::Keys(KeyCommand::Begin { next: vec![key] }),
+        Command::RaiseFeatureLevel {
+            level: 3,
+            host_ids: [1].into(),
+        },
     ];
     let encode = |command| {
         entry::encode(&Entry {

@@ -94,6 +94,51 @@ fn a_cluster_of_0_2_is_upgraded_host_by_host_and_downgraded() {
 }
 
 #[test]
+fn a_cluster_of_0_3_is_upgraded_host_by_host_and_downgrades_end_with_level_3() {
+    const REPORT: &str = "  failover: {impairedHosts: report}\n";
+    let mixed = MixedCluster::boot("e2eupgrade3", HOSTS, Version::V0_3);
+    let cluster = &mixed.cluster;
+    cluster.form(&cluster.spec());
+    let writer = Writer::start(cluster);
+    let raise = |option| cluster.khactl("cp1", &["upgrade", "features", option]);
+    for host in ["cp1", "cp2"] {
+        replace(&mixed, host, Version::Current);
+    }
+    for leader in ["cp3", "cp1"] {
+        lead(cluster, leader, HOSTS);
+        cluster.step(&format!("level 3 waits for cp3 while {leader} leads"));
+        let refusal = apply(cluster, "cp1", REPORT).refused_with("KHA2340");
+        assert!(refusal.advice.contains("cp3 (khad 0.3.0)"), "{refusal:?}");
+        raise("--yes").refused_with("KHA2341");
+    }
+    cluster.step("an explicit default needs no level, and a downgraded host reads the log");
+    let avoid = "    scheduler: {extraArgs: {v: '1'}}\n  failover: {impairedHosts: avoid}\n";
+    apply(cluster, "cp1", avoid).ok();
+    cluster.await_rollout(HOSTS);
+    replace(&mixed, "cp2", Version::V0_3);
+    writer.await_writes(WRITES);
+
+    for host in ["cp2", "cp3"] {
+        replace(&mixed, host, Version::Current);
+    }
+    until("every host reports level 3", SOON, || {
+        raise("--dry-run").is_ok().then_some(())
+    });
+    cluster.step("raising the level announces the moves, and turning them off restarts nothing");
+    let before = cluster.component_pids("cp2");
+    for option in ["--dry-run", "--yes"] {
+        let output = raise(option).ok();
+        assert!(output.contains("spec.failover.impairedHosts"), "{output}");
+    }
+    apply(cluster, "cp1", &avoid.replace("avoid", "report")).ok();
+    the_released_version_refuses_the_raised_log(&mixed, Version::V0_3);
+    assert_eq!(cluster.component_pids("cp2"), before);
+    writer.await_writes(WRITES);
+    let (_, lost) = writer.verify(cluster);
+    assert_eq!(lost, [""; 0], "acknowledged and lost");
+}
+
+#[test]
 fn the_vip_never_has_two_holders_beside_0_1() {
     the_vip_moves_between_versions("e2emixedvip", Version::V0_1);
 }
@@ -213,7 +258,7 @@ fn a_new_leader_writes_only_what_old_hosts_read(mixed: &MixedCluster) {
     let before = cluster.active_spec("cp3");
     let answer = format!("{:?}", cluster.propose_newer_spec("cp1"));
     for part in [
-        "spec.vip.newField requires feature level 2",
+        "spec.vip.newField requires feature level 3",
         "cp2 (khad 0.1.0)",
         "khactl upgrade features",
     ] {
@@ -282,8 +327,8 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
     lead(cluster, "cp1", HOSTS);
     for (option, applied, level) in [
         ("--dry-run", false, 0),
-        ("--yes", true, 2),
-        ("--yes", false, 2),
+        ("--yes", true, 3),
+        ("--yes", false, 3),
     ] {
         let output = cluster.khactl("cp2", &["upgrade", "features", option]).ok();
         assert!(

@@ -1,8 +1,14 @@
 ---
 # Every host is asked, because this host's own agent may be the one that does not run.
+# A version that a member reports is never refused: an unreleased build has the last release's version, and a higher level.
 - name: Read the cluster's feature level
   khactl.cluster.sh:
-    cmd: "khactl -o json status | grep -Eq '^  \"feature_level\": [{{ 1 if khactl_version is version('0.2.0', '<') else 2 }}-9]'"
+    cmd: |
+      status=$(khactl -o json status || true)
+      printf '%s\n' "$status" | grep -Eq '^  "feature_level": [{{ khactl_unsupported_level }}-9]' &&
+        ! printf '%s\n' "$status" | grep -Fq '"version": "{{ khactl_version }}"'
+  vars:
+    khactl_unsupported_level: "{{ 1 if khactl_version is version('0.2.0', '<') else 2 if khactl_version is version('0.3.0', '<') else 3 }}"
   delegate_to: "{{ item }}"
   loop: "{{ groups['khactl_hosts'] }}"
   register: khactl_raised
@@ -10,7 +16,7 @@
   failed_when: false
   check_mode: false
   ignore_unreachable: true
-  when: khactl_version is version('0.3.0', '<')
+  when: khactl_version is version('0.4.0', '<')
 
 - name: Refuse a downgrade below the cluster's feature level
   ansible.builtin.assert:

@@ -26,6 +26,14 @@ pub(crate) async fn json(cluster: &Cluster) -> Option<String> {
     Some(complete_level_0(&json).unwrap_or(json))
 }
 
+/// The level of each version above level 0. The first match counts, because an unreleased build has the last release's version.
+/// Mistaking one for the other affects only advice: a leader of level 0 itself keeps the level from being raised.
+const LEVELS: [(&str, u32); 3] = [
+    (env!("CARGO_PKG_VERSION"), SUPPORTED_LEVEL),
+    ("0.3.0", 2),
+    ("0.2.0", 1),
+];
+
 /// Adds what a leader of level 0 does not know to its status; `None` if the leader is newer. Such a leader drops the levels from
 /// the hosts' reports, but passes their versions on.
 fn complete_level_0(json: &str) -> Option<String> {
@@ -35,12 +43,9 @@ fn complete_level_0(json: &str) -> Option<String> {
     }
     let mut status: ClusterStatus = serde_json::from_value(tree).ok()?;
     for host in &mut status.hosts {
-        host.feature_level = match host.version.as_str() {
-            "" => None,
-            env!("CARGO_PKG_VERSION") => Some(SUPPORTED_LEVEL),
-            "0.2.0" => Some(1),
-            _ => Some(0),
-        };
+        let known = LEVELS.iter().find(|(version, _)| *version == host.version);
+        let level = known.map_or(0, |(_, level)| *level);
+        host.feature_level = (!host.version.is_empty()).then_some(level);
     }
     status.advisories = advisories(&status);
     serde_json::to_string(&status).ok()

@@ -199,7 +199,11 @@ mod tests {
     fn each_feature_level_has_its_own_snapshot_version() {
         let mut machine = ClusterMachine::default();
         assert!(machine.snapshot().starts_with(b"{\"version\":1,"));
-        for (level, start) in [(1, b"{\"version\":2,"), (2, b"{\"version\":3,")] {
+        for (level, start) in [
+            (1, b"{\"version\":2,"),
+            (2, b"{\"version\":3,"),
+            (3, b"{\"version\":4,"),
+        ] {
             let command = Command::RaiseFeatureLevel {
                 level,
                 host_ids: Vec::new(),

@@ -14,11 +14,60 @@ use crate::refusal::failure;
 
 const CONTEXT: &str = "raise the cluster's feature level";
 
+/// What khactl starts to do by itself at each level, and how to turn it off.
+const AUTOMATIC_ACTIONS: [(u32, &str); 2] = [
+    (
+        1,
+        "From feature level 1, khactl repairs damaged hosts and defragments etcd. To turn this off, set \
+         `spec.repair.automatic: false` with `khactl config apply` after the level is raised.",
+    ),
+    (
+        3,
+        "From feature level 3, khactl moves the VIP, the leaderships and traffic away from impaired hosts. To only report such \
+         hosts, set `spec.failover.impairedHosts: report` with `khactl config apply` after the level is raised.",
+    ),
+];
+
 #[derive(Serialize)]
 struct Outcome {
     previous_level: u32,
     level: u32,
     applied: bool,
+    /// The automatic actions that the new level turns on.
+    automatic_actions: Vec<&'static str>,
+}
+
+impl Outcome {
+    fn new(answer: UpgradeFeaturesResponse, dry_run: bool) -> Self {
+        let UpgradeFeaturesResponse {
+            previous_level,
+            level,
+        } = answer;
+        let automatic_actions = AUTOMATIC_ACTIONS
+            .iter()
+            .filter(|(from, _)| previous_level < *from && *from <= level)
+            .map(|(_, action)| *action);
+        Self {
+            previous_level,
+            level,
+            applied: level > previous_level && !dry_run,
+            automatic_actions: automatic_actions.collect(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let (previous_level, level) = (self.previous_level, self.level);
+        let result = if self.applied {
+            format!("raised the feature level from {previous_level} to {level}")
+        } else if level > previous_level {
+            format!("every host supports feature level {level}; nothing was changed")
+        } else {
+            format!("the cluster is already at feature level {level}")
+        };
+        [&[result.as_str()], self.automatic_actions.as_slice()]
+            .concat()
+            .join("\n")
+    }
 }
 
 pub(super) async fn run(
@@ -28,30 +77,18 @@ pub(super) async fn run(
     output: Output,
 ) -> Result<(), Failure> {
     if !dry_run && !yes && io::stdin().is_terminal() {
-        let planned = ask(agent, true).await?;
+        let planned = Outcome::new(ask(agent, true).await?, true);
         if planned.level > planned.previous_level {
-            let what = format!(
+            let warning = format!(
                 "At feature level {}, khad cannot be downgraded on any host",
                 planned.level
             );
-            confirm(CONTEXT, &what, "upgrade")?;
+            let what = [planned.automatic_actions.as_slice(), &[warning.as_str()]].concat();
+            confirm(CONTEXT, &what.join("\n"), "upgrade")?;
         }
     }
-    let UpgradeFeaturesResponse {
-        previous_level,
-        level,
-    } = ask(agent, dry_run).await?;
-    let raises = level > previous_level;
-    let outcome = Outcome {
-        previous_level,
-        level,
-        applied: raises && !dry_run,
-    };
-    output.show(&outcome, || match (raises, dry_run) {
-        (false, _) => format!("the cluster is already at feature level {level}"),
-        (true, true) => format!("every host supports feature level {level}; nothing was changed"),
-        (true, false) => format!("raised the feature level from {previous_level} to {level}"),
-    })
+    let outcome = Outcome::new(ask(agent, dry_run).await?, dry_run);
+    output.show(&outcome, || outcome.text())
 }
 
 async fn ask(agent: &Agent, dry_run: bool) -> Result<UpgradeFeaturesResponse, Failure> {
@@ -66,5 +103,40 @@ async fn ask(agent: &Agent, dry_run: bool) -> Result<UpgradeFeaturesResponse, Fa
             "upgrade khad on every host, then run `khactl upgrade features`",
         )),
         Err(status) => Err(failure(agent, CONTEXT, &status)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(previous_level: u32, level: u32, dry_run: bool) -> String {
+        Outcome::new(
+            UpgradeFeaturesResponse {
+                previous_level,
+                level,
+            },
+            dry_run,
+        )
+        .text()
+    }
+
+    #[test]
+    fn only_the_automatic_actions_that_begin_are_announced() {
+        for (dry_run, start) in [(true, "every host supports"), (false, "raised")] {
+            let text = text(2, 3, dry_run);
+            assert!(text.starts_with(start), "{text}");
+            assert!(
+                text.contains("`spec.failover.impairedHosts: report`"),
+                "{text}"
+            );
+            assert!(!text.contains("spec.repair"), "{text}");
+        }
+        assert_eq!(text(0, 3, true).lines().count(), 3);
+        assert_eq!(text(1, 2, false), "raised the feature level from 1 to 2");
+        assert_eq!(
+            text(3, 3, false),
+            "the cluster is already at feature level 3"
+        );
     }
 }

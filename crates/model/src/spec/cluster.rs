@@ -39,6 +39,8 @@ pub struct ClusterSpec {
     pub backup: Option<super::BackupSpec>,
     /// Automatic repair.
     pub repair: super::RepairSpec,
+    /// What happens to impaired hosts.
+    pub failover: super::FailoverSpec,
     /// Where clients reach the API, if not at the first VIP.
     pub endpoint: Option<Endpoint>,
     /// What khactl installs in the cluster.
@@ -97,6 +99,11 @@ pub struct VipSpec {
     /// A command that the VIP's holder runs and repeats, to move the address through a provider's API.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_acquire: Option<super::OnAcquire>,
+    /// Up to 8 addresses on the hosts' own links, which replace the default route's next hops as the evidence that a host reaches
+    /// the clients. They are probed with ARP or neighbor discovery, and one reply is enough. Requires feature level 3.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(length(max = super::vip_track::ADDRESSES_MAX), extend("items" = super::schema::strings(&["10.77.0.1"]))))]
+    pub track: Vec<IpAddr>,
 }
 
 impl VipSpec {

@@ -20,6 +20,7 @@ mod component_fields;
 mod endpoint;
 mod etcd_profile;
 mod extra_args;
+mod failover;
 mod fields;
 mod files;
 mod host_check;
@@ -49,6 +50,7 @@ mod units;
 mod valid;
 mod validation;
 mod vip_address;
+mod vip_track;
 
 #[cfg(test)]
 mod addon_tests;
@@ -72,6 +74,7 @@ pub use cluster::{
 pub use endpoint::Endpoint;
 pub use etcd_profile::EtcdProfile;
 pub use extra_args::ExtraArgs;
+pub use failover::{FailoverSpec, ImpairedHosts};
 pub use files::{FILE_SECRET, FileSpec};
 pub use host_check::{HostFactsForSpec, InterfaceFacts, check_on_host, check_on_witness};
 pub use leader_election::{LeaderElection, duration_text};

@@ -64,6 +64,7 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
             "network",
             "backup",
             "repair",
+            "failover",
             "endpoint",
             "addons",
             "nodes",
@@ -84,6 +85,7 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         network: network(r, &spec),
         backup: super::backup::read(r, &spec),
         repair: super::repair::read(r, &spec),
+        failover: super::failover::read(r, &spec),
         endpoint: r.optional(&spec, "endpoint", endpoint::read),
         addons: addons::read(r, &spec),
         nodes: super::nodes::read(r, &spec),
@@ -155,6 +157,7 @@ fn vip(r: &mut Reader, spec: &Fields<'_>) -> VipSpec {
         "preference",
         "failback",
         "onAcquire",
+        "track",
     ];
     let vip = r.section(spec, "vip", &known);
     let modes = [("layer2", VipMode::Layer2), ("routed", VipMode::Routed)];
@@ -187,6 +190,7 @@ fn vip(r: &mut Reader, spec: &Fields<'_>) -> VipSpec {
             .unwrap_or_default(),
         failback: r.value(&vip, "failback", false, scalars::flag),
         on_acquire: super::on_acquire::read(r, &vip),
+        track: super::vip_track::read(r, &vip),
     }
 }
 

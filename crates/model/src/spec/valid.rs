@@ -186,6 +186,7 @@ impl Serialize for ValidSpec {
             network,
             backup,
             repair,
+            failover,
             endpoint,
             addons,
             nodes,
@@ -208,6 +209,7 @@ impl Serialize for ValidSpec {
                 network: (control_plane.mode == Mode::Managed).then_some(network),
                 backup: backup.as_ref(),
                 repair,
+                failover,
                 endpoint: endpoint.as_ref(),
                 addons: (!addons.is_unset()).then_some(addons),
                 nodes: nodes.as_ref(),
@@ -273,6 +275,10 @@ struct Body<'a> {
     #[serde(skip_serializing_if = "super::RepairSpec::is_default")]
     #[cfg_attr(feature = "schema", schemars(with = "Option<super::RepairSpec>"))]
     repair: &'a super::RepairSpec,
+    /// The response to hosts that work only in part.
+    #[serde(skip_serializing_if = "super::monitoring::is_default")]
+    #[cfg_attr(feature = "schema", schemars(with = "Option<super::FailoverSpec>"))]
+    failover: &'a super::FailoverSpec,
     /// The DNS name or address of the API for certificates, kubeconfigs and joins, as `HOST` or `HOST:PORT`. The default port is
     /// `balancer.port` with a VIP, and `apiServer.port` without one. Only in `managed` mode.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -25,6 +25,7 @@ const SERVICES: &str = "spec.network.serviceCidr";
 
 pub(crate) fn validate(spec: &ClusterSpec, r: &mut Reader) {
     vip(spec, r);
+    super::vip_track::validate(&spec.vip, r);
     lease(spec, r);
     ports(spec, r);
     health(spec, r);

@@ -147,7 +147,9 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
             operation: a.operation,
         },
         Wire::FinishRemoval(r) => Command::FinishRemoval { host_id: r.host_id },
-        Wire::RaiseFeatureLevel(r) | Wire::RaiseBeyondLevelOne(r) => Command::RaiseFeatureLevel {
+        Wire::RaiseFeatureLevel(r)
+        | Wire::RaiseBeyondLevelOne(r)
+        | Wire::RaiseBeyondLevelTwo(r) => Command::RaiseFeatureLevel {
             level: r.level,
             host_ids: r.host_ids,
         },

@@ -172,6 +172,30 @@ fn every_command_survives_the_log() {
 }
 
 #[test]
+fn each_feature_level_is_raised_by_its_own_kind_of_entry() {
+    use v1::entry::Command as Wire;
+    let kind = |level| {
+        let entry = Entry {
+            actor: "root@cp1".into(),
+            at_ms: 5,
+            command: Command::RaiseFeatureLevel {
+                level,
+                host_ids: vec![1],
+            },
+        };
+        let bytes = encode(&entry);
+        assert_eq!(decode(&bytes).unwrap(), entry);
+        v1::Entry::decode(bytes.as_slice())
+            .unwrap()
+            .command
+            .unwrap()
+    };
+    assert!(matches!(kind(1), Wire::RaiseFeatureLevel(_)));
+    assert!(matches!(kind(2), Wire::RaiseBeyondLevelOne(_)));
+    assert!(matches!(kind(3), Wire::RaiseBeyondLevelTwo(_)));
+}
+
+#[test]
 fn an_entry_of_a_newer_version_is_refused_with_both_versions() {
     let bytes = v1::Entry {
         version: ENTRY_VERSION + 1,

@@ -11,6 +11,7 @@ pub(super) fn fields(spec: &ValidSpec) -> BTreeMap<String, String> {
         serde_json::to_value(spec).expect("a spec has only text keys and finite numbers");
     // The stored text omits these while they have their defaults, which would make all of their fields differ.
     tree["spec"]["vip"]["mode"] = serde_json::json!(spec.vip.mode);
+    tree["spec"]["failover"] = serde_json::json!(spec.failover);
     tree["spec"]["security"] = serde_json::json!(spec.security);
     tree["spec"]["metrics"] = serde_json::json!(spec.metrics);
     tree["spec"]["alerts"] = serde_json::json!(spec.alerts);

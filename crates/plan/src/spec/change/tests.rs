@@ -39,6 +39,25 @@ fn the_endpoint_and_addons_change_without_a_restart() {
 }
 
 #[test]
+fn failover_and_tracked_addresses_change_without_a_restart() {
+    let tracking = SPEC.replace("profile: lan", "profile: lan, track: [10.77.0.1]");
+    let next = parse(&format!(
+        "{tracking}  failover: {{impairedHosts: report}}\n"
+    ));
+    for (from, to, before) in [
+        (&parse(SPEC), &next, "avoid"),
+        (&next, &parse(SPEC), "report"),
+    ] {
+        let changes = spec_changes(from, to);
+        let paths: Vec<_> = changes.iter().map(|change| change.path.as_str()).collect();
+        assert_eq!(paths, ["spec.failover.impairedHosts", "spec.vip.track"]);
+        assert_eq!(changes[0].before, before);
+        assert!(changes.iter().all(|change| change.refusal.is_none()));
+        assert!(!changes_arguments(&changes));
+    }
+}
+
+#[test]
 fn a_spec_does_not_differ_from_itself() {
     assert_eq!(spec_changes(&parse(SPEC), &parse(SPEC)), []);
     assert_eq!(

@@ -167,10 +167,57 @@ const LEVEL_1_FIELDS: Sections = &[
     ),
 ];
 
+/// The fields that level 2 adds.
+const LEVEL_2_FIELDS: Sections = &[
+    ("spec", &["authentication", "nodes", "servingCertificates"]),
+    ("vip", &["mode", "onAcquire"]),
+    ("onAcquire", &["command", "periodSeconds", "timeoutSeconds"]),
+    ("coredns", &["nodeSelector", "resources", "tolerations"]),
+    ("kubeProxy", &["nodeSelector", "resources", "tolerations"]),
+    ("resources", &["limits", "requests"]),
+    ("quantities", &["cpu", "ephemeral-storage", "memory"]),
+    (
+        "tolerations",
+        &["effect", "key", "operator", "tolerationSeconds", "value"],
+    ),
+    ("authentication", &["oidc"]),
+    (
+        "oidc",
+        &[
+            "audiences",
+            "ca",
+            "groupsClaim",
+            "groupsPrefix",
+            "issuer",
+            "requiredClaims",
+            "scopes",
+            "usernameClaim",
+            "usernamePrefix",
+        ],
+    ),
+    (
+        "nodes",
+        &[
+            "bundle",
+            "controlPlane",
+            "labels",
+            "maxUnavailable",
+            "network",
+            "registryMirrors",
+            "taints",
+        ],
+    ),
+    ("servingCertificates", &["addresses", "names"]),
+];
+
 /// The path of the first field at or below `section` that `level` does not read.
 pub(super) fn newer_field(level: usize, section: &str, value: &Value) -> Option<String> {
+    if let Value::Array(items) = value {
+        let mut items = items.iter();
+        return items.find_map(|item| newer_field(level, section, item));
+    }
     let is_known = |key: &str| {
-        let mut sections = [LEVEL_0_FIELDS, LEVEL_1_FIELDS]
+        let mut sections = [LEVEL_0_FIELDS, LEVEL_1_FIELDS, LEVEL_2_FIELDS]
             .into_iter()
             .take(level + 1)
             .flatten();
@@ -184,8 +231,13 @@ pub(super) fn newer_field(level: usize, section: &str, value: &Value) -> Option<
             "extraArgs" | "extraEnv" | "weights" => {
                 (value.is_object() || (level == 0 && value.is_array())).then(|| key.clone())
             }
+            "labels" | "nodeSelector" | "registryMirrors" | "requiredClaims" => {
+                (value.is_object() || value.is_array()).then(|| key.clone())
+            }
             "targets" => below("target"),
             "files" => below("file"),
+            // The balancer has another section named `limits`.
+            "resources" if is_known(key) => below("quantities"),
             _ if is_known(key) => below(key),
             _ => Some(key.clone()),
         }

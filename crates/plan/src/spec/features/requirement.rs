@@ -91,8 +91,11 @@ fn operation_requirement(kind: OperationKind, entry_level: u32) -> Option<Requir
 /// The level that a stored spec requires. It checks the text, because a newer agent may forward fields that this one lacks.
 pub fn spec_requirement(yaml: &str) -> Option<Requirement> {
     let Ok(tree) = serde_saphyr::from_str::<Value>(yaml) else {
-        return Some(Requirement::new(2, "a spec that is not YAML"));
+        return Some(Requirement::new(3, "a spec that is not YAML"));
     };
+    if let Some(feature) = newer_field(2, "", &tree) {
+        return Some(Requirement::new(3, feature));
+    }
     if let Some(feature) = newer_field(1, "", &tree) {
         return Some(Requirement::new(2, feature));
     }
@@ -174,18 +177,62 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_level_1_lacks_requires_level_2() {
-        for path in [
-            "spec.vip.newField",
-            "spec.network.podCidr.v4",
-            "spec.addons.coredns.resources",
-            "spec.addons.kubeProxy.tolerations",
-            "spec.backup.targets.config.newField",
+    fn a_field_requires_the_first_level_that_reads_it() {
+        for (level, path) in [
+            (2, "spec.vip.onAcquire"),
+            (2, "spec.nodes"),
+            (2, "spec.addons.coredns.resources"),
+            (2, "spec.addons.kubeProxy.tolerations"),
+            (3, "spec.failover"),
+            (3, "spec.vip.track"),
+            (3, "spec.vip.newField"),
+            (3, "spec.network.podCidr.v4"),
+            (3, "spec.backup.targets.config.newField"),
+            (3, "spec.nodes.newField"),
+            (3, "spec.balancer.limits.cpu"),
+            (3, "spec.addons.coredns.resources.limits.connections"),
         ] {
             let nest = |inner, key| format!("{{{key}: {inner}}}");
             let yaml = path.rsplit('.').fold("1".to_owned(), nest);
-            assert_eq!(spec_requirement(&yaml), Some(Requirement::new(2, path)));
+            assert_eq!(spec_requirement(&yaml), Some(Requirement::new(level, path)));
         }
+    }
+
+    #[test]
+    fn a_new_field_in_a_list_item_or_a_new_shape_in_a_map_requires_level_3() {
+        for (yaml, feature) in [
+            (
+                "spec: {authentication: {oidc: [{issuer: a}, {newField: 1}]}}",
+                "spec.authentication.oidc.newField",
+            ),
+            (
+                "spec: {nodes: {registryMirrors: {quay: [a, b]}}}",
+                "spec.nodes.registryMirrors.quay",
+            ),
+        ] {
+            assert_eq!(spec_requirement(yaml), Some(Requirement::new(3, feature)));
+        }
+    }
+
+    #[test]
+    fn every_field_of_level_2_and_the_defaults_of_level_3_are_stored_at_level_2() {
+        let pod = "{nodeSelector: {a: b}, resources: {requests: {cpu: 1, memory: 1Gi}, limits: {ephemeral-storage: 1Gi}}, \
+            tolerations: [{key: a, operator: Equal, value: b, effect: NoExecute, tolerationSeconds: 1}]}";
+        let text = format!(
+            "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  \
+             vip: {{mode: routed, addresses: [10.77.0.100], onAcquire: {{command: [/bin/true]}}, track: []}}\n  \
+             controlPlane: {{kubernetesVersion: v1.34.3, bundle: /b}}\n  addons: {{coredns: {pod}, kubeProxy: {pod}}}\n  \
+             nodes: {{bundle: /n, labels: {{a: b}}, taints: ['a:NoSchedule'], registryMirrors: {{docker.io: 'https://m.test'}}}}\n  \
+             authentication: {{oidc: [{{issuer: 'https://i.test', audiences: [a], requiredClaims: {{hd: a}}, scopes: [groups]}}]}}\n  \
+             servingCertificates: {{names: [a.test], addresses: [10.77.0.0/24]}}\n  failover: {{impairedHosts: avoid}}\n"
+        );
+        let level = |text: &str| {
+            let stored = ClusterSpec::parse(text).unwrap().to_yaml();
+            spec_requirement(&stored).unwrap().level
+        };
+        assert_eq!(level(&text), 2);
+        assert_eq!(level(&text.replace("avoid", "report")), 3);
+        assert_eq!(level(&text.replace("track: []", "track: [10.77.0.1]")), 3);
     }
 
     #[test]
