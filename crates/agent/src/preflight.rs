@@ -38,7 +38,7 @@ use crate::error::AgentError;
 use crate::state::agent::Agent;
 
 pub(crate) use options::Options;
-pub(crate) use paths::{lease_silent_ms, probe_from_here as paths_from};
+pub(crate) use paths::{explain_stall, lease_silent_ms, probe_from_here as paths_from};
 
 /// The minimum free space for the store, etcd and the logs.
 const DISK_MIN: u64 = 512 << 20;

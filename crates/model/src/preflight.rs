@@ -225,6 +225,9 @@ pub enum FullSize {
     Lost {
         /// Bytes.
         mtu: u32,
+        /// The largest size that was answered. An older agent does not search for it.
+        #[serde(default)]
+        passes: Option<u32>,
     },
     /// Not even small ones are answered.
     Silent,

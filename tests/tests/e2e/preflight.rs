@@ -23,6 +23,14 @@ table inet closed {
     udp dport 9443 drop
   }
 }";
+/// Silently drops large packets, like a switch port with a wrong MTU.
+const DROP_LARGE: &str = "\
+table inet closed {
+  chain input {
+    type filter hook input priority 0
+    meta length > 1450 drop
+  }
+}";
 const OPENED: [&str; 4] = ["delete", "table", "inet", "closed"];
 
 #[test]
@@ -98,6 +106,13 @@ fn network_problems_are_found_before_and_after_a_cluster_forms() {
     let found = Found::by(&cluster, &ask);
     assert_eq!(found.codes("paths"), ["KHA1137"], "{found:?}");
     assert_eq!(found.blocking, 0, "{found:?}");
+    cluster.run("cp2", "nft", &OPENED).ok();
+
+    cluster.step("a path that drops full-size packets");
+    cluster.run("cp2", "nft", &[DROP_LARGE]).ok();
+    let found = Found::by(&cluster, &ask);
+    assert_eq!(found.codes("paths"), ["KHA1132"], "{found:?}");
+    assert!(found.text("paths").contains("had 1450 bytes"), "{found:?}");
     cluster.run("cp2", "nft", &OPENED).ok();
 
     cluster.step("an invalid spec: the advice is printed once");

@@ -150,17 +150,8 @@ async fn enrol(
 ) -> Result<Arc<Member>, AgentError> {
     let address = preflight::own_address(agent, CONTEXT)?;
     progress.begin("contact").await;
-    let channel = connect_pinned(&request.endpoint, *token.pin().bytes())
-        .await
-        .map_err(|error| {
-            AgentError::new(
-                dial_code(&error),
-                CONTEXT,
-                chain(&error),
-                "check the address, that khad is running on that host, and that the token belongs to this cluster",
-            )
-        })?;
-    let mut client = EnrolClient::new(channel);
+    let endpoint = request.endpoint.as_str();
+    let mut client = contact(agent, endpoint, token).await?;
     progress.finish("contact").await;
 
     progress.begin("admit").await;
@@ -198,7 +189,7 @@ async fn enrol(
         })?;
     let admitted = {
         // A dry run performs all checks on both sides, including this host against the spec, before the token is consumed.
-        let dry_run = admit(&mut client, &admission, true).await?;
+        let dry_run = admit(&mut client, endpoint, &admission, true).await?;
         let spec = ClusterSpec::parse_stored(&dry_run.spec_yaml)
             .map_err(|problems| preflight::spec_error(&problems, "the cluster's spec", CONTEXT))?;
         preflight::refuse_blocking_beside_agent_port(agent, &spec, &dry_run, CONTEXT).await?;
@@ -218,7 +209,7 @@ async fn enrol(
         {
             progress.warn("admit", &warning).await;
         }
-        admit(&mut client, &admission, false).await?
+        admit(&mut client, endpoint, &admission, false).await?
     };
     answer.close().await;
     let spec = ClusterSpec::parse_stored(&admitted.spec_yaml)
@@ -261,21 +252,47 @@ async fn enrol(
     agent.start_member(record).await
 }
 
+async fn contact(
+    agent: &Agent,
+    endpoint: &str,
+    token: &JoinToken,
+) -> Result<EnrolClient<tonic::transport::Channel>, AgentError> {
+    let failed = match connect_pinned(endpoint, *token.pin().bytes()).await {
+        Ok(channel) => return Ok(EnrolClient::new(channel)),
+        Err(failed) => failed,
+    };
+    let error = AgentError::new(
+        dial_code(&failed),
+        CONTEXT,
+        chain(&failed),
+        "check the address, that khad is running on that host, and that the token belongs to this cluster",
+    );
+    if matches!(failed, DialError::TimedOut { .. }) {
+        return Err(preflight::explain_stall(&agent.config.host_name, endpoint, error).await);
+    }
+    Err(error)
+}
+
 async fn admit(
     client: &mut EnrolClient<tonic::transport::Channel>,
+    endpoint: &str,
     admission: &v1::AdmitRequest,
     dry_run: bool,
 ) -> Result<v1::AdmitResponse, AgentError> {
-    let admission = v1::AdmitRequest {
+    let request = v1::AdmitRequest {
         clock_ms: time::wall_ms(),
         rehearse: dry_run,
         ..admission.clone()
     };
-    client
-        .admit(time::within(Duration::from_secs(30), admission))
-        .await
-        .map(tonic::Response::into_inner)
-        .map_err(|status| AgentError::from_status(CONTEXT, &status))
+    let request = time::within(Duration::from_secs(30), request);
+    let error = match client.admit(request).await {
+        Ok(answer) => return Ok(answer.into_inner()),
+        Err(status) => AgentError::from_status(CONTEXT, &status),
+    };
+    if [codes::PEER_CALL_FAILED, codes::JOINER_UNREACHABLE].contains(&error.code.as_str()) {
+        return Err(preflight::explain_stall(&admission.host_name, endpoint, error).await);
+    }
+    Err(error)
 }
 
 fn dial_code(error: &DialError) -> &'static str {

@@ -4,13 +4,13 @@
 use futures::future::join_all;
 use khactl_host::preflight::{PathTarget, path};
 use khactl_model::AGENT_PORT;
-use khactl_model::preflight::PathFacts;
+use khactl_model::preflight::{FullSize, PathFacts};
 use khactl_model::spec::{API_PORT, Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::majority_round_trip;
-use khactl_plan::preflight::paths::{check as check_facts, query_failed};
-use khactl_proto::v1::{Finding, TryPathsRequest};
-use std::net::IpAddr;
+use khactl_plan::preflight::paths::{check as check_facts, full_size, query_failed};
+use khactl_proto::v1::{self, Finding, TryPathsRequest};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::to_proto;
@@ -23,7 +23,7 @@ use crate::time;
 
 /// etcd's client and peer ports.
 const ETCD_PORTS: [u16; 2] = [2379, 2380];
-/// The remote host probes all its paths concurrently, each within four seconds.
+/// The remote host probes all its paths concurrently, each within five seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// An upper bound on the number of hosts in a cluster.
 const PATHS_MAX: usize = 16;
@@ -147,6 +147,53 @@ async fn to_peers(agent: &Agent, spec: Option<&ValidSpec>, peers: &[IpAddr]) -> 
     join_all(target.map(path)).await
 }
 
+/// Pings the members from a host that is about to join. Their kernels answer, so their version does not matter.
+pub(super) async fn to_members(from: &str, members: &[v1::Member]) -> Vec<PathFacts> {
+    let probes = members.iter().filter_map(|member| {
+        let address = member.address.parse::<SocketAddr>().ok()?;
+        Some(ping(from, member.name.clone(), address.ip()))
+    });
+    join_all(probes).await
+}
+
+async fn ping(from: &str, to: String, address: IpAddr) -> PathFacts {
+    path(PathTarget {
+        from: from.to_owned(),
+        to,
+        address,
+        ports: Vec::new(),
+        datagrams: None,
+    })
+    .await
+}
+
+/// Completes the error of a connection to `endpoint` that has stalled. A TLS handshake needs full-size packets, so a path that
+/// drops them looks like a host that does not answer.
+pub(crate) async fn explain_stall(from: &str, endpoint: &str, error: AgentError) -> AgentError {
+    let addresses = tokio::net::lookup_host(endpoint).await;
+    // A join reports the error of the name's last address.
+    let Some(address) = addresses.ok().and_then(Iterator::last) else {
+        return error;
+    };
+    let facts = ping(from, address.ip().to_string(), address.ip()).await;
+    with_path(error, &facts)
+}
+
+fn with_path(mut error: AgentError, facts: &PathFacts) -> AgentError {
+    match (&facts.full_size, full_size(facts)) {
+        (FullSize::Lost { .. }, Some(found)) => {
+            error.cause = format!("{}\n{} ({})", error.cause, found.finding, found.code);
+            error.advice = found.cure;
+        }
+        (FullSize::Silent | FullSize::Untried(_), _) => error.advice.push_str(
+            "\nif the port is open, the path may drop full-size packets: compare the MTUs of both hosts and of the network \
+             between them",
+        ),
+        _ => {}
+    }
+    error
+}
+
 fn others(state: &ClusterState, own_id: u64) -> Vec<&Host> {
     let hosts = state.hosts.values();
     hosts.filter(|host| host.id != own_id).collect()
@@ -203,6 +250,24 @@ mod tests {
             removal: None,
             restarts: std::collections::BTreeMap::new(),
         }
+    }
+
+    #[test]
+    fn a_stalled_connection_names_the_mtu_unless_full_size_packets_pass() {
+        let explained = |full_size: &str| {
+            let json = format!(
+                r#"{{"from":"cp2","to":"cp1","address":"10.77.0.11","ports":{{}},"full_size":{full_size}}}"#
+            );
+            let error = AgentError::new("KHA2069", "join", "no response", "check");
+            with_path(error, &serde_json::from_str(&json).unwrap())
+        };
+        let lost = explained(r#"{"lost":{"mtu":1500,"passes":1450}}"#);
+        assert!(lost.cause.contains("had 1450 bytes"), "{lost}");
+        // The form that an older agent sends.
+        let lost = explained(r#"{"lost":{"mtu":1500}}"#);
+        assert!(lost.cause.ends_with("(KHA1132)"), "{lost}");
+        assert!(explained(r#""silent""#).advice.contains("MTU"));
+        assert_eq!(explained(r#"{"passes":{"mtu":1500}}"#).advice, "check");
     }
 
     #[test]

@@ -1,12 +1,11 @@
 //! Checks for hosts that share no network: whether a routed VIP is delivered, and how far a witness is.
 
-use futures::future::join_all;
 use khactl_host::network::source_address;
-use khactl_host::preflight::{PathTarget, accepts, has_bgp_session, path};
+use khactl_host::preflight::{accepts, has_bgp_session};
 use khactl_model::preflight::PathFacts;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::Role;
-use khactl_plan::preflight::{Finding, Level, vip, witness};
+use khactl_plan::preflight::{Finding, Level, paths, vip, witness};
 use khactl_proto::v1::AdmitResponse;
 use std::net::{IpAddr, SocketAddr};
 
@@ -17,10 +16,10 @@ pub(super) async fn findings(
     agent: &Agent,
     spec: &ValidSpec,
     is_witness: bool,
-    paths: &[PathFacts],
+    facts: &[PathFacts],
 ) -> Vec<Finding> {
     let distance = |name: &str| {
-        let own = paths
+        let own = facts
             .iter()
             .filter(|path| path.from == name || path.to == name);
         witness::check(spec, name, own.filter_map(|path| path.round_trip_us).max())
@@ -64,27 +63,15 @@ pub(crate) async fn join_warnings(
     spec: &ValidSpec,
     dry_run: &AdmitResponse,
 ) -> Vec<String> {
-    if !dry_run.witness {
-        return delivery_warnings(spec).await;
+    let facts = super::paths::to_members(name, &dry_run.members).await;
+    let mut found: Vec<_> = facts.iter().filter_map(paths::full_size).collect();
+    if dry_run.witness {
+        let longest = facts.iter().filter_map(|path| path.round_trip_us).max();
+        found.push(witness::check(spec, name, longest));
+    } else {
+        found.extend(delivery(spec).await);
     }
-    let found = distance_warning(name, spec, dry_run).await;
-    found.into_iter().collect()
-}
-
-async fn distance_warning(name: &str, spec: &ValidSpec, dry_run: &AdmitResponse) -> Option<String> {
-    let mut probes = Vec::new();
-    for member in &dry_run.members {
-        probes.push(path(PathTarget {
-            from: name.to_owned(),
-            to: member.name.clone(),
-            address: member.address.parse::<SocketAddr>().ok()?.ip(),
-            ports: Vec::new(),
-            datagrams: None,
-        }));
-    }
-    let paths = join_all(probes).await;
-    let longest = paths.iter().filter_map(|path| path.round_trip_us).max();
-    warning(&witness::check(spec, name, longest))
+    found.iter().filter_map(warning).collect()
 }
 
 /// The VIPs to which the host at `own` cannot connect. It needs no route in the other IP family.

@@ -3,8 +3,8 @@
 sections! {
     "KHA11xx: preflight checks",
     "`khactl preflight` runs all of these checks. `init` and `join` run them before changing anything, except for the checks of \
-     disk latency, name resolution, scheduling delays and connectivity to other hosts. Warnings and informational findings do not \
-     block." {
+     disk latency, name resolution, scheduling delays and connectivity to other hosts, of which `join` checks only the MTU. Warnings and \
+     informational findings do not block." {
         PREFLIGHT_FAILED = "KHA1100",
             "Several checks failed; each is listed.",
             "Fix them and retry.";
@@ -102,7 +102,8 @@ sections! {
             "Warning: a host responds neither on its ports nor to ping.",
             "Check that the host is up and the address is correct, then check routes and firewalls.";
         MTU_BLACK_HOLE = "KHA1132",
-            "Warning: MTU-sized packets between two hosts are dropped silently while small ones pass. Connections will stall.",
+            "Warning: MTU-sized packets between two hosts are dropped silently while small ones pass. Connections will stall. \
+             The finding gives the largest size that passed. `join` runs this check too.",
             "Match every host's MTU to the network with `ip link set NAME mtu BYTES`, or allow the ICMP messages for path MTU \
              discovery.";
         PATH_MTU_LOWER = "KHA1133",

@@ -1,5 +1,5 @@
 //! Measures the round-trip time to a host and checks the path MTU, using ICMP echoes that may not be fragmented. Blocks for up to about
-//! two seconds and needs CAP_NET_RAW.
+//! two seconds, or five on a path that drops large packets, and needs CAP_NET_RAW.
 
 use khactl_model::preflight::FullSize;
 use khactl_sys::{clock, entropy};
@@ -25,6 +25,10 @@ const TRIES: u8 = 3;
 const ROUND_TRIPS: u8 = 50;
 /// The time limit for measuring round trips.
 const TIME_LIMIT: Duration = Duration::from_secs(1);
+/// The time limit for finding the largest size that passes.
+const SEARCH_TIME_LIMIT: Duration = Duration::from_millis(1_500);
+/// Half of that search's packets are lost, so it waits only this much longer than two round trips.
+const SEARCH_REPLY_MARGIN: Duration = Duration::from_millis(15);
 /// What ping(8) sends, with its headers.
 const SMALL_BYTES: u32 = 84;
 /// The maximum IPv4 packet length. The loopback MTU is one byte larger.
@@ -61,18 +65,25 @@ fn try_ping(to: IpAddr) -> io::Result<Echoes> {
         });
     }
     let round_trip_us = echo.round_trip_us()?;
-    let full_size = match echo.ping_with_retries(mtu)? {
-        Reply::Received => FullSize::Passes { mtu },
-        Reply::TooLarge => FullSize::Smaller {
-            mtu,
-            passes: echo.mtu()?,
-        },
-        Reply::Nothing => FullSize::Lost { mtu },
-    };
+    let full_size = echo.full_size(mtu, round_trip_us)?;
     Ok(Echoes {
         full_size,
         round_trip_us,
     })
+}
+
+/// Bisects between a small packet, which passes, and `lost`. If `is_answered` returns `None`, the result is the largest size so far.
+fn largest_passing(mut lost: u32, mut is_answered: impl FnMut(u32) -> Option<bool>) -> u32 {
+    let mut passed = SMALL_BYTES;
+    while passed + 1 < lost {
+        let size = passed.midpoint(lost);
+        match is_answered(size) {
+            Some(true) => passed = size,
+            Some(false) => lost = size,
+            None => break,
+        }
+    }
+    passed
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +100,7 @@ struct Echo {
     protocol: Protocol,
     identifier: [u8; 2],
     number: u16,
+    reply_timeout: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,6 +128,7 @@ impl Echo {
             protocol,
             identifier: entropy::bytes()?,
             number: 0,
+            reply_timeout: REPLY_TIMEOUT,
         })
     }
 
@@ -126,6 +139,40 @@ impl Echo {
             Protocol::V6 => ipv6_mtu(&self.socket)?,
         };
         Ok(mtu.min(PACKET_BYTES_MAX))
+    }
+
+    /// Follows the routers' reports of a smaller MTU, because a hop behind such a router may still drop packets silently.
+    fn full_size(&mut self, mtu: u32, round_trip_us: Option<u32>) -> io::Result<FullSize> {
+        let mut size = mtu;
+        loop {
+            return Ok(match self.ping_with_retries(size)? {
+                Reply::Received if size == mtu => FullSize::Passes { mtu },
+                Reply::TooLarge if self.mtu()? < size => {
+                    size = self.mtu()?;
+                    continue;
+                }
+                Reply::Received | Reply::TooLarge => FullSize::Smaller { mtu, passes: size },
+                Reply::Nothing => FullSize::Lost {
+                    mtu: size,
+                    passes: Some(self.search_below(size, round_trip_us)),
+                },
+            });
+        }
+    }
+
+    /// The largest size below `lost` that is answered.
+    fn search_below(&mut self, lost: u32, round_trip_us: Option<u32>) -> u32 {
+        if let Some(us) = round_trip_us {
+            let round_trip = Duration::from_micros(us.into());
+            self.reply_timeout = (2 * round_trip + SEARCH_REPLY_MARGIN).min(REPLY_TIMEOUT);
+        }
+        let deadline = clock::monotonic() + SEARCH_TIME_LIMIT;
+        largest_passing(lost, |size| {
+            if clock::monotonic() >= deadline {
+                return None;
+            }
+            Some(self.ping_with_retries(size).ok()? == Reply::Received)
+        })
     }
 
     fn ping_with_retries(&mut self, packet_bytes: u32) -> io::Result<Reply> {
@@ -162,7 +209,7 @@ impl Echo {
         if let Err(error) = send(&self.socket, &build_request, SendFlags::empty()) {
             return answer_of(error);
         }
-        let deadline = clock::monotonic() + REPLY_TIMEOUT;
+        let deadline = clock::monotonic() + self.reply_timeout;
         loop {
             let left = deadline.saturating_sub(clock::monotonic());
             if left.is_zero() {
@@ -272,6 +319,15 @@ mod tests {
                 assert_eq!(checksum(&build_request), 0);
             }
         }
+    }
+
+    #[test]
+    fn the_search_finds_the_exact_limit_or_stops_at_a_size_that_passes() {
+        for (lost, limit) in [(1_500, 1_450), (1_500, 1_499), (9_000, 1_500), (1_500, 84)] {
+            assert_eq!(largest_passing(lost, |size| Some(size <= limit)), limit);
+        }
+        let interrupted = |size| (size < 1_000).then_some(true);
+        assert_eq!(largest_passing(1_500, interrupted), 792);
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub struct PathTarget {
     pub datagrams: Option<u16>,
 }
 
-/// Tests a path in at most four seconds. Listeners see a connection without data.
+/// Tests a path in at most four seconds, or five if it drops large packets. Listeners see a connection without data.
 pub async fn path(target: PathTarget) -> PathFacts {
     let address = target.address;
     let mut probes = JoinSet::new();

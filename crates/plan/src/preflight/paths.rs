@@ -133,15 +133,20 @@ fn filtered(path: &PathFacts, members: bool) -> Option<Finding> {
     ))
 }
 
-fn full_size(path: &PathFacts) -> Option<Finding> {
+/// The finding for a path that does not carry packets of the interface's MTU. It is a warning only if they are dropped silently.
+pub fn full_size(path: &PathFacts) -> Option<Finding> {
     match &path.full_size {
-        FullSize::Lost { mtu } => Some(Finding::new(
+        FullSize::Lost { mtu, passes } => Some(Finding::new(
             Level::Warning,
             CHECK,
             codes::MTU_BLACK_HOLE,
             format!(
-                "{}: unfragmented packets of {mtu} bytes are silently dropped, while small ones pass; connections will stall",
-                describe_path(path)
+                "{}: unfragmented packets of {mtu} bytes are silently dropped, {}; connections will stall",
+                describe_path(path),
+                passes.map_or_else(
+                    || "while small ones pass".to_owned(),
+                    |bytes| format!("and the largest that passed had {bytes} bytes")
+                )
             ),
             "set the MTU on all hosts to that of the network between them (`ip link set NAME mtu BYTES`), or \
              allow ICMP for path MTU discovery",
@@ -295,9 +300,13 @@ mod tests {
     #[test]
     fn dropped_packets_are_a_warning_unless_mtu_discovery_works() {
         let ports = [(9443, PortAnswer::Open)];
-        let found = check(&[path(&ports, FullSize::Lost { mtu: 9_000 })], false);
-        assert!(found[0].finding.contains("9000 bytes"), "{found:?}");
-        assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1132")]);
+        for (passes, text) in [(Some(1_500), "had 1500 bytes"), (None, "small ones pass")] {
+            let lost = FullSize::Lost { mtu: 9_000, passes };
+            let found = check(&[path(&ports, lost)], false);
+            assert!(found[0].finding.contains("9000 bytes"), "{found:?}");
+            assert!(found[0].finding.contains(text), "{found:?}");
+            assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1132")]);
+        }
         let smaller = FullSize::Smaller {
             mtu: 1_500,
             passes: 1_420,
