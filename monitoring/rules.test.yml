@@ -53,6 +53,67 @@ tests:
               description: At least one node has been silent for five minutes.
               runbook_url: docs/runbooks.md#khactlnodesunavailable
 
+  - name: KhactlHostImpaired fires alone, across a change of leader, and not for maintenance
+    interval: 15s
+    input_series:
+      - {series: 'khactl_host_impaired{cluster="prod", instance="a1", host="cp1", cause="disk"}', values: 1x4 stale}
+      - {series: 'khactl_host_impaired{cluster="prod", instance="a2", host="cp1", cause="disk"}', values: _x7 1x60}
+      - {series: 'khactl_host_impaired{cluster="prod", instance="a2", host="cp1", cause="cpu"}', values: 0x60}
+      - {series: 'khactl_host_impaired{cluster="prod", instance="a2", host="cp3", cause="cpu"}', values: 1x60}
+      - {series: 'khactl_host_info{cluster="prod", instance="a3", host="cp3"}', values: 1x60}
+      - {series: 'khactl_host_planned_downtime{cluster="prod", instance="a2", host="cp3"}', values: 1x60}
+      - {series: 'khactl_problems{cluster="prod", instance="a2", code="KHA3110"}', values: 1x60}
+    alert_rule_test:
+      - alertname: KhactlProblem
+        eval_time: 12m
+      - alertname: KhactlHostImpaired
+        eval_time: 2m30s
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: prod, host: cp1, cause: disk}
+            exp_annotations:
+              summary: A control-plane host is impaired
+              description: "cp1 works much worse than the other hosts. Cause: disk."
+              runbook_url: docs/runbooks.md#khactlhostimpaired
+
+  - name: KhactlLinkImpaired fires while the kind of fault changes, and not for the links of a dead host
+    interval: 15s
+    input_series:
+      - {series: 'khactl_link_state{cluster="prod", instance="a1", from="cp1", to="cp2", state="lossy"}', values: 1x4 stale}
+      - {series: 'khactl_link_state{cluster="prod", instance="a1", from="cp1", to="cp2", state="slow"}', values: _x5 1x60}
+      - {series: 'khactl_link_state{cluster="prod", instance="a1", from="cp1", to="cp3", state="ok"}', values: 1x60}
+      - {series: 'khactl_link_state{cluster="prod", instance="a1", from="cp3", to="cp1", state="unknown"}', values: 1x60}
+      - {series: 'khactl_problems{cluster="prod", instance="a1", code="KHA3111"}', values: 1x60}
+      - {series: 'khactl_link_state{cluster="test", instance="b1", from="cp1", to="cp2", state="down"}', values: 1x60}
+    alert_rule_test:
+      - alertname: KhactlProblem
+        eval_time: 12m
+      - alertname: KhactlLinkImpaired
+        eval_time: 2m30s
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: prod, from: cp1, to: cp2}
+            exp_annotations:
+              summary: A link between two members is impaired
+              description: The link from cp1 to cp2 is down, slow or lossy, drops large packets or blocks a port.
+              runbook_url: docs/runbooks.md#khactllinkimpaired
+
+  - name: KhactlGatewayLost fires alone
+    interval: 15s
+    input_series:
+      - {series: 'khactl_host_gateway_reachable{cluster="prod", instance="a2", host="cp1"}', values: 0x60}
+      - {series: 'khactl_host_gateway_reachable{cluster="prod", instance="a2", host="cp2"}', values: 1x60}
+      - {series: 'khactl_problems{cluster="prod", instance="a2", code="KHA3112"}', values: 1x60}
+    alert_rule_test:
+      - alertname: KhactlProblem
+        eval_time: 12m
+      - alertname: KhactlGatewayLost
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: prod, host: cp1}
+            exp_annotations:
+              summary: A host has lost its gateway
+              description: cp1 does not reach its gateway, so clients behind it cannot reach a VIP on that host.
+              runbook_url: docs/runbooks.md#khactlgatewaylost
+
   - name: KhactlNoLeader fires
     interval: 1m
     input_series:

@@ -50,6 +50,42 @@ groups:
           description: Lease traffic on 9443/udp does not arrive between some hosts, so the VIP may not fail over.
           runbook_url: docs/runbooks.md#khactlpeerunreachable
 
+      # In these three rules, the one-minute window bridges a change of leader.
+      - alert: KhactlHostImpaired
+        expr: |
+          max by (cluster, host, cause) (max_over_time(khactl_host_impaired[1m])) == 1
+          unless on (cluster, host) khactl:planned_downtime
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A control-plane host is impaired
+          description: "{{ $labels.host }} works much worse than the other hosts. Cause: {{ $labels.cause }}."
+          runbook_url: docs/runbooks.md#khactlhostimpaired
+
+      # The links of a dead or impaired host are bad too. KHA3111 says that a link itself is at fault.
+      - alert: KhactlLinkImpaired
+        expr: |
+          max by (cluster, from, to) (max_over_time(khactl_link_state{state!~"ok|unknown"}[1m]))
+          and on (cluster) max_over_time(khactl_problems{code="KHA3111"}[1m]) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A link between two members is impaired
+          description: The link from {{ $labels.from }} to {{ $labels.to }} is down, slow or lossy, drops large packets or blocks a port.
+          runbook_url: docs/runbooks.md#khactllinkimpaired
+
+      - alert: KhactlGatewayLost
+        expr: |
+          min by (cluster, host) (min_over_time(khactl_host_gateway_reachable[1m])) == 0
+          and on (cluster) max_over_time(khactl_problems{code="KHA3112"}[1m]) > 0
+          unless on (cluster, host) khactl:planned_downtime
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A host has lost its gateway
+          description: "{{ $labels.host }} does not reach its gateway, so clients behind it cannot reach a VIP on that host."
+          runbook_url: docs/runbooks.md#khactlgatewaylost
+
       # khavip keeps the VIP without khad, so a host that is heard but not scraped may be the holder.
       - alert: KhactlVipNotHeld
         expr: |
@@ -209,6 +245,10 @@ groups:
           unless on (cluster, code) (
             max_over_time(khactl_problems{code=~"KHA(30..|31..|3290|3297)"}[1m])
             and on (cluster) ALERTS{alertstate="firing", alertname=~"Khactl(HostDown|NoLeader|EtcdNoLeader|EtcdAlarm|VipNotHeld|Component.+)"}
+          )
+          unless on (cluster, code) (
+            max_over_time(khactl_problems{code=~"KHA311[012]"}[1m])
+            and on (cluster) ALERTS{alertstate="firing", alertname=~"Khactl(HostImpaired|LinkImpaired|GatewayLost)"}
           )
           unless on (cluster, code) (
             max_over_time(khactl_problems{code=~"KHA450[12]"}[1m])

@@ -44,6 +44,7 @@ function read(page) {
         state: host.querySelector(".title .state").textContent,
         vip: host.querySelector(".badge.vip") !== null,
       })),
+      links: all("#links tbody tr").map((row) => [...row.cells].slice(1).map((cell) => cell.textContent)),
       problems: all("#problems .problem.bad .line").map((problem) => problem.innerText),
       events: events.map((row) => ({ kind: row.cells[2].textContent, host: row.cells[1].textContent, details: row.cells[3].innerText })),
     };
@@ -96,6 +97,8 @@ async function checkHealthy(page) {
   assert.notEqual(await page.evaluate(() => getSelection().toString()), "", "an update cleared the selection");
   await page.evaluate(() => getSelection().removeAllRanges());
   const healthy = await until(page, "three ready hosts", (shown) => !shown.stale && ready(shown) === 3 && holders(shown).length === 1);
+  const measured = ({ links }) => links.flat().filter((cell) => cell.endsWith(" ms")).length;
+  await until(page, "a round trip for each of the six links", (shown) => measured(shown) === 6);
   await screenshot(page, "healthy-light");
   return holders(healthy)[0];
 }
@@ -122,13 +125,15 @@ async function checkMarkupStaysText(live) {
     return { path, json: JSON.parse(await response.text(), (_, value) => (typeof value === "string" ? MARKUP + value : value)) };
   };
   const responses = await Promise.all(["/api/status", "/api/events"].map(capture));
+  responses[0].json.hosts[0].impaired = MARKUP;
   const page = await open(url, async (blank) => {
     for (const { path, json } of responses) await blank.route(`**${path}`, (route) => route.fulfill({ json }));
   });
   await until(page, "the replayed responses", (shown) => shown.hosts.length > 0 && shown.events.length > 0);
-  for (const id of ["cluster", "problems", "hosts", "events", "operations", "certificates"]) {
+  for (const id of ["cluster", "problems", "hosts", "links", "link-faults", "measurements", "events", "operations", "certificates"]) {
     assert.ok((await page.locator(`#${id}`).innerText()).includes(MARKUP), `#${id} does not show the markup literally`);
   }
+  assert.ok((await page.locator("#hosts").innerText()).includes(`impaired: ${MARKUP}`), "the impaired host is not marked");
   assert.equal(await page.locator("img[src=x], [onerror], #injected").count(), 0);
   assert.equal(await page.evaluate(() => window.injected), undefined);
   await page.context().close();

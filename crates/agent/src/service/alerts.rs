@@ -75,7 +75,10 @@ async fn run(member: &Member) {
             follow_sender(member).await
         };
         if sender == Sender::Leader {
-            member.monitoring.problems.send_replace(Vec::new());
+            member
+                .monitoring
+                .status
+                .send_replace(ClusterStatus::default());
         } else {
             receivers.configure(&spec.alerts);
             // Gathered first, so that the status has the result of every check that counts as done.
@@ -86,10 +89,7 @@ async fn run(member: &Member) {
             if leading && !member.cluster.raft_view().leading {
                 continue;
             }
-            member
-                .monitoring
-                .problems
-                .send_replace(status.problems.clone());
+            member.monitoring.status.send_replace(status.clone());
             if sender == Sender::ThisHost {
                 let now_ms = time::wall_ms();
 

@@ -4,7 +4,7 @@ use khactl_errors::chain;
 use khactl_host::files::{self, Attributes};
 use khactl_model::event::Event;
 use khactl_model::state::ClusterState;
-use khactl_model::status::Problem;
+use khactl_model::status::{ClusterStatus, Problem};
 use khactl_plan::monitoring::alerts::Ledger;
 use khactl_plan::redact::{Redactor, without_quote};
 use serde::Serialize;
@@ -25,8 +25,8 @@ pub struct Monitoring {
     pub events: watch::Sender<Vec<Event>>,
     /// The alerts, or a copy of the sender's.
     pub alerts: watch::Sender<Ledger>,
-    /// The problems that this host reports as metrics.
-    pub problems: watch::Sender<Vec<Problem>>,
+    /// The status whose problems and measurements this host reports as metrics. Empty while the leader reports them.
+    pub status: watch::Sender<ClusterStatus>,
     /// Why receivers do not get this host's alerts.
     pub undelivered: watch::Sender<Vec<Problem>>,
     /// Cached with the spec revision that it was built from.
@@ -41,7 +41,7 @@ impl Monitoring {
         Self {
             events: watch::Sender::new(load(config, EVENTS_FILE)),
             alerts: watch::Sender::new(load(config, ALERTS_FILE)),
-            problems: watch::Sender::default(),
+            status: watch::Sender::default(),
             undelivered: watch::Sender::default(),
             redactor: Mutex::default(),
             log_redactor: Mutex::default(),

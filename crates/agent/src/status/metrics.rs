@@ -6,6 +6,7 @@ use khactl_model::facts::{ComponentState, HostReport};
 use khactl_model::metrics::{self as m, Metric};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, DrillResult, OperationState};
+use khactl_model::status::ClusterStatus;
 use khactl_plan::LEASE_PEER_TIMEOUT_MS;
 use khactl_plan::monitoring::downtime;
 use khactl_plan::monitoring::nodes::{NodesView, STATES, summarize};
@@ -160,15 +161,49 @@ fn agent(out: &mut Samples, member: &Member, state: &ClusterState) {
         m::RAFT_APPLIED,
         float(*member.cluster.raft.applied().borrow()),
     );
-    let problems = member.monitoring.problems.borrow();
-    out.set(m::PROBLEM_COUNT, float(problems.len()));
-    for problem in problems.iter() {
+    let status = member.monitoring.status.borrow();
+    out.set(m::PROBLEM_COUNT, float(status.problems.len()));
+    for problem in &status.problems {
         out.with(m::PROBLEMS, &[&problem.code], 1);
     }
+    measurements(out, &status);
     for key in keys::list(state).iter().filter(|key| key.state == "active") {
         if let Some(not_after_s) = key.not_after_s {
             let name = format!("{}-ca", key.name.trim_end_matches("-ca"));
             out.with(m::CERTIFICATE_EXPIRY, &[&name], float(not_after_s));
+        }
+    }
+}
+
+fn measurements(out: &mut Samples, status: &ClusterStatus) {
+    let Some(network) = &status.network else {
+        return;
+    };
+    for host in &status.hosts {
+        for cause in ["network", "disk", "cpu", "api-server"] {
+            let impaired = host.impaired.as_deref() == Some(cause);
+            out.with(m::HOST_IMPAIRED, &[&host.name, cause], impaired);
+        }
+    }
+    for host in &network.hosts {
+        for (metric, us) in [
+            (m::HOST_DISK_WRITE, host.disk_us),
+            (m::HOST_CPU_DELAY, host.cpu_us),
+            (m::HOST_API_CHECK, host.api_us),
+        ] {
+            if let Some(us) = us {
+                out.with(metric, &[&host.name], f64::from(us) / 1e6);
+            }
+        }
+        if let Some(reaches) = host.reaches_gateway {
+            out.with(m::HOST_GATEWAY, &[&host.name], reaches);
+        }
+    }
+    for link in &network.links {
+        let (from, to) = (link.from.as_str(), link.to.as_str());
+        out.with(m::LINK_STATE, &[from, to, &link.state], 1);
+        if let Some(us) = link.round_trip_us {
+            out.with(m::LINK_ROUND_TRIP, &[from, to], f64::from(us) / 1e6);
         }
     }
 }
@@ -345,5 +380,54 @@ fn backups(
         ] {
             out.with(m::DRILL_RESULT, &[result.as_str()], drill.result == result);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use khactl_model::health::{HostMeasurements, LinkStatus, NetworkStatus};
+    use khactl_model::status::HostStatus;
+
+    #[test]
+    fn only_measured_figures_become_series() {
+        let status = ClusterStatus {
+            hosts: vec![HostStatus {
+                name: "cp1".into(),
+                impaired: Some("disk".into()),
+                ..HostStatus::default()
+            }],
+            network: Some(NetworkStatus {
+                hosts: vec![HostMeasurements {
+                    name: "cp1".into(),
+                    disk_us: Some(250_000),
+                    reaches_gateway: Some(false),
+                    ..HostMeasurements::default()
+                }],
+                links: vec![LinkStatus {
+                    from: "cp1".into(),
+                    to: "cp2".into(),
+                    state: "mtu".into(),
+                    ..LinkStatus::default()
+                }],
+            }),
+            ..ClusterStatus::default()
+        };
+        let mut out = Samples::default();
+        measurements(&mut out, &status);
+        let text = out.encode().unwrap();
+        let series: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        assert_eq!(
+            series,
+            [
+                r#"khactl_host_disk_write_seconds{host="cp1"} 0.25"#,
+                r#"khactl_host_gateway_reachable{host="cp1"} 0"#,
+                r#"khactl_host_impaired{cause="api-server",host="cp1"} 0"#,
+                r#"khactl_host_impaired{cause="cpu",host="cp1"} 0"#,
+                r#"khactl_host_impaired{cause="disk",host="cp1"} 1"#,
+                r#"khactl_host_impaired{cause="network",host="cp1"} 0"#,
+                r#"khactl_link_state{from="cp1",state="mtu",to="cp2"} 1"#,
+            ]
+        );
     }
 }

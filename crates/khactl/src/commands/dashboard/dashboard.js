@@ -3,7 +3,11 @@
 /**
  * The fields of khactl_model::status that the page shows.
  * @typedef {{code: string, host: string, text: string, advice: string}} Problem
- * @typedef {{name: string, address: string, role: string, state: string, raft: string, etcd: string, version: string}} Host
+ * @typedef {{name: string, address: string, role: string, state: string, raft: string, etcd: string, version: string,
+ *   impaired?: string}} Host
+ * @typedef {{from: string, to: string, state: string, detail: string, round_trip_us: ?number}} Link
+ * @typedef {{name: string, disk_us: ?number, cpu_us: ?number, api_us: ?number, reaches_gateway: ?boolean}} Measurements
+ * @typedef {{hosts: Measurements[], links: Link[]}} Network
  * @typedef {{host: string, name: string, state: string, detail: string, mishaps?: {ends: number, last: string}}} Component
  * @typedef {{is_leader: boolean, db_bytes: number, quota_bytes: number}} EtcdHealth
  * @typedef {{id: number, kind: string, host: string, state: string, step: string, started_at_ms: number, paused?: boolean,
@@ -18,7 +22,7 @@
  *   etcd: {host: string, health?: EtcdHealth}[], problems: Problem[], advisories?: Problem[], operations: Operation[],
  *   upgrade?: {from: {kubernetes: string}, to: {kubernetes: string}, state: string}, backup?: Backup,
  *   certificates: {host: string, name: string, not_after_s: number}[], nodes?: NodesSummary, maintenance?: string[],
- *   keys?: {name: string, state: string, not_after_s?: number}[]}} Status
+ *   keys?: {name: string, state: string, not_after_s?: number}[], network?: Network}} Status
  * @typedef {{at_ms: number, host: string, kind: string, message: string, cause: string, actor: string,
  *   duration_ms: ?number}} ClusterEvent
  * @typedef {{events: ClusterEvent[], unreachable: string[]}} Events
@@ -40,10 +44,11 @@ const TOKEN_KEY = "khactl-token";
 const UNAUTHORIZED = "The access token is missing or wrong. Open the URL that `khactl dashboard` printed.";
 /** The states and event kinds of each tone. Any other has the tone `idle`. */
 const TONES = Object.entries({
-  ok: ["ready", "done", "passed", "active", "component-ready", "resolved"],
+  ok: ["ok", "ready", "done", "passed", "active", "component-ready", "resolved"],
   info: ["joining", "leaving", "running", "next", "vip-acquired", "leader-elected", "draining", "updating", "rebooting", "removing"],
-  warn: ["degraded", "unknown", "starting", "waiting", "paused", "skipped", "vip-released", "backup-gap", "maintenance"],
-  bad: ["silent", "not-ready", "back-off", "failed", "component-exited", "problem"],
+  warn: ["degraded", "unknown", "starting", "waiting", "paused", "skipped", "vip-released", "backup-gap", "maintenance",
+    "role-moved", "lossy", "slow"],
+  bad: ["silent", "not-ready", "back-off", "failed", "component-exited", "problem", "down", "mtu", "blocked", "lost"],
 });
 
 /** @type {Source<Status>} */
@@ -133,6 +138,9 @@ function age(ms) {
 /** @param {number} ms */
 const duration = (ms) => (ms < 1000 ? `${ms} ms` : ms < 60_000 ? `${(ms / 1000).toFixed(1)} s` : age(ms));
 
+/** @param {?number} us */
+const latency = (us) => (typeof us === "number" ? `${(us / 1000).toFixed(1)} ms` : "–");
+
 /** `YYYY-MM-DD HH:MM:SS` in the browser's time zone. @param {number} atMs */
 function timestamp(atMs) {
   const local = new Date(atMs - new Date(atMs).getTimezoneOffset() * 60_000);
@@ -215,8 +223,37 @@ function hostCard(host, status) {
   const identity = detail(host.address, host.role, host.version && `khad ${host.version}`);
   const database = etcd && `${size(etcd.db_bytes)} of ${size(etcd.quota_bytes)}`;
   const membership = detail(`Raft ${host.raft}`, host.etcd !== "absent" && `etcd ${host.etcd}`, database);
+  const impaired = host.impaired && el("p", state(`impaired: ${host.impaired}`, "warn"));
   const rows = components.length ? components.map(componentRow) : [el("p.component.muted", "No components reported")];
-  return el(`article.card.host.${toneOf(host.state)}`, el("div.note", title, identity, membership), ...rows);
+  const tone = impaired && host.state === "ready" ? "warn" : toneOf(host.state);
+  return el(`article.card.host.${tone}`, el("div.note", title, impaired, identity, membership), ...rows);
+}
+
+/** The round trip of a working link, or else its fault. @param {Link} [link] */
+function linkCell(link) {
+  if (!link || link.state === "unknown") return state("unknown", "idle");
+  return link.state === "ok" && link.round_trip_us !== null ? state(latency(link.round_trip_us), "ok") : state(link.state);
+}
+
+/** An older leader sends no measurements. @param {Network} [network] */
+function showNetwork(network) {
+  byId("network-section").hidden = !network;
+  if (!network) return;
+  const { hosts, links } = network;
+  const names = hosts.map((host) => host.name);
+  const matrix = names.map((from) => [
+    el("strong", from),
+    ...names.map((to) => (from === to ? "–" : linkCell(links.find((link) => link.from === from && link.to === to)))),
+  ]);
+  show("links", table(["From ↓ to →", ...names], matrix, "No members"));
+  const faults = links.filter((link) => link.detail).map((link) => el("p", el("strong", `${link.from} to ${link.to}: `), link.detail));
+  show("link-faults", faults.length > 0 && el("div.note", ...faults));
+  const rows = hosts.map((host) => [
+    el("strong", host.name),
+    ...[host.disk_us, host.cpu_us, host.api_us].map(latency),
+    host.reaches_gateway === null ? "–" : state(host.reaches_gateway ? "ok" : "lost"),
+  ]);
+  show("measurements", table(["Host", "Disk write", "CPU delay", "API check", "Gateway"], rows, "No measurements"));
 }
 
 /** @param {NodesSummary} [summary] */
@@ -371,6 +408,7 @@ function render() {
   showCluster(status);
   showProblems(status);
   show("hosts", ...status.hosts.map((host) => hostCard(host, status)), !status.hosts.length && el("div.card", note("No hosts")));
+  showNetwork(status.network);
   showNodes(status.nodes);
   showTimeline(status);
   showOperations(status);
