@@ -34,8 +34,8 @@ pub use host::{InitArgs, JoinArgs, LeaveArgs, PreflightArgs, RecoverArgs, Remove
 pub use keys::{CertsCommand, EncryptionCommand, RotateArgs, RotationWait};
 pub use khactl_model::releases::{DEFAULT_ETCD, DEFAULT_KUBERNETES};
 pub use lab::{
-    LabCommand, LabCutArgs, LabDemoArgs, LabExecArgs, LabHostArgs, LabName, LabProbeArgs,
-    LabUpArgs, LabVerifyArgs, LabWriteArgs,
+    LabCommand, LabCutArgs, LabDemoArgs, LabExecArgs, LabHostArgs, LabImpairArgs, LabName,
+    LabProbeArgs, LabUpArgs, LabVerifyArgs, LabWriteArgs,
 };
 pub use maintenance::{DefragArgs, EtcdCommand, RepairArgs};
 pub use manifests::{ManifestsCommand, ManifestsInput, ManifestsOptions};
@@ -155,6 +155,8 @@ pub enum Command {
     Manifests(ManifestsCommand),
     /// Show the cluster's status, its problems and how to fix them
     Status(StatusArgs),
+    /// Show the links between the members, and each member's disk, CPU and gateway
+    Network,
     /// Show the nodes that khactl runs
     #[command(subcommand)]
     Node(NodeCommand),

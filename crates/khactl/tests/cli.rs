@@ -332,6 +332,16 @@ impl Admin for Fake {
         transferred(&request.into_inner().host)
     }
 
+    async fn move_etcd_leader(
+        &self,
+        request: Request<TransferRequest>,
+    ) -> Result<Response<TransferResponse>, Status> {
+        match request.into_inner().host.as_str() {
+            "older" => Err(Status::unimplemented("")),
+            host => transferred(host),
+        }
+    }
+
     type RestartStream = Self::RecoverStream;
 
     async fn restart(
@@ -887,11 +897,21 @@ fn a_transfer_names_both_hosts() {
         "-o json vip transfer cp2",
         "vip transfer cp9",
         "leader transfer late",
+        "etcd move-leader cp2",
+        "etcd move-leader cp1",
+        "etcd move-leader older",
     ]
     .iter()
     .map(|line| format!("$ khactl {line}\n{}", fixture.khactl(line)))
     .collect();
     insta::assert_snapshot!(all.join("\n"));
+}
+
+#[test]
+fn network_explains_that_an_older_leader_measures_nothing() {
+    let shown = Fixture::new().khactl("network");
+    assert!(shown.contains("cp1, whose khad is too old"), "{shown}");
+    assert!(shown.ends_with("--- exit 1"), "{shown}");
 }
 
 #[test]

@@ -63,7 +63,7 @@ pub enum LeaderCommand {
     Transfer(TransferArgs),
 }
 
-/// `khactl vip transfer` and `khactl leader transfer`
+/// `khactl vip transfer`, `khactl leader transfer` and `khactl etcd move-leader`
 #[derive(Debug, Args)]
 pub struct TransferArgs {
     /// The target host

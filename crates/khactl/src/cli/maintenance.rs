@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::TransferArgs;
 use crate::timespan;
 
 /// `khactl repair`
@@ -26,6 +27,8 @@ pub enum EtcdCommand {
     Status,
     /// Reclaim unused space, one drained member at a time, the leader last
     Defrag(DefragArgs),
+    /// Move etcd's leadership to a host and wait for the move to complete
+    MoveLeader(TransferArgs),
     /// List the active alarms
     Alarms {
         /// Disarm them; etcd raises an alarm again if its cause remains

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::{EtcdCommand, RepairArgs};
-use crate::commands::{operation, restart, status};
+use crate::commands::{operation, restart, status, transfer};
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::{Output, table};
@@ -58,6 +58,7 @@ pub(super) async fn etcd(
                 "all alarms are disarmed".to_owned()
             })
         }
+        EtcdCommand::MoveLeader(args) => transfer::etcd_leader(agent, args, output).await,
         EtcdCommand::Defrag(args) => {
             let defragment = async |accept_interruption| {
                 let mut client = agent.maintenance().await?;

@@ -23,6 +23,7 @@ mod logs;
 mod maintenance;
 mod manifests;
 mod manual;
+mod network;
 mod new_file;
 mod new_spec;
 mod node_list;
@@ -80,6 +81,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Token(command) => block_on(token::run(&agent()?, command, output)),
         Command::Manifests(command) => block_on(manifests::run(&agent()?, command, output)),
         Command::Status(args) => block_on(status::run(&agent()?, args, output)),
+        Command::Network => block_on(network::run(&agent()?, output)),
         Command::Node(crate::cli::NodeCommand::List) => block_on(node_list::run(&agent()?, output)),
         Command::Vip(command) => block_on(transfer::vip(&agent()?, command, output)),
         Command::Leader(command) => block_on(transfer::leader(&agent()?, command, output)),

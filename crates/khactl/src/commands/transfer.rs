@@ -1,4 +1,4 @@
-//! `khactl vip transfer` and `khactl leader transfer`.
+//! `khactl vip transfer`, `khactl leader transfer` and `khactl etcd move-leader`.
 
 use std::time::Duration;
 
@@ -26,18 +26,29 @@ struct Messages {
     context: &'static str,
     moved: &'static str,
     unchanged: &'static str,
+    /// How to see the result after a timeout.
+    check: &'static str,
 }
 
 const VIP: Messages = Messages {
     context: "transfer the VIP",
     moved: "the VIP moved",
     unchanged: "already holds the VIP",
+    check: "`khactl status` shows the current VIP holder",
 };
 
 const LEADER: Messages = Messages {
     context: "transfer leadership",
     moved: "leadership moved",
     unchanged: "is already the leader",
+    check: "`khactl status` shows the current leader",
+};
+
+const ETCD_LEADER: Messages = Messages {
+    context: "move etcd's leadership",
+    moved: "etcd's leadership moved",
+    unchanged: "is already etcd's leader",
+    check: "`khactl etcd status` shows the current leader",
 };
 
 pub(super) async fn vip(
@@ -63,6 +74,16 @@ pub(super) async fn leader(
     let mut client = agent.connect().await?;
     let call = client.transfer_leader(request(args));
     wait(agent, &LEADER, args, call, output).await
+}
+
+pub(super) async fn etcd_leader(
+    agent: &Agent,
+    args: &TransferArgs,
+    output: Output,
+) -> Result<(), Failure> {
+    let mut client = agent.connect().await?;
+    let call = client.move_etcd_leader(request(args));
+    wait(agent, &ETCD_LEADER, args, call, output).await
 }
 
 fn request(args: &TransferArgs) -> TransferRequest {
@@ -96,7 +117,7 @@ fn timed_out(messages: &Messages, waited: Duration) -> Failure {
         codes::TRANSFER_TIMED_OUT,
         messages.context,
         format!("no response within {} ms", waited.as_millis()),
-        "`khactl status` shows the current VIP holder and leader",
+        messages.check,
     )
     .timed_out()
 }

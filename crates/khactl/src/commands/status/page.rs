@@ -126,7 +126,10 @@ fn hosts(status: &ClusterStatus) -> String {
             host.name.clone(),
             host.address.clone(),
             host.role.clone(),
-            host.state.clone(),
+            match &host.impaired {
+                Some(cause) => format!("{},impaired({cause})", host.state),
+                None => host.state.clone(),
+            },
             host.raft.clone(),
             host.etcd.clone(),
             if host.lease { "member" } else { "absent" }.into(),
@@ -422,6 +425,15 @@ mod tests {
     #[test]
     fn status_of_a_cluster_that_grows() {
         insta::assert_snapshot!(render(&example(), now()));
+    }
+
+    #[test]
+    fn an_impaired_host_is_marked() {
+        let mut status = example();
+        status.hosts[0].impaired = Some("disk".into());
+        let shown = hosts(&status);
+        assert!(shown.contains("  ready,impaired(disk)  "), "{shown}");
+        assert_eq!(shown.matches("impaired").count(), 1, "{shown}");
     }
 
     #[test]
