@@ -2,6 +2,7 @@
 
 mod figures;
 mod growth;
+mod impaired;
 mod loss;
 mod traffic;
 
@@ -25,13 +26,15 @@ enum Part {
     Growth,
     /// Needless elections of etcd's fast profile under load
     Elections,
+    /// An MTU black hole, a lost gateway and a slow disk, beside keepalived and haproxy; a round takes five minutes
+    Impaired,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
     #[arg(value_enum, default_values = ["loss", "growth", "elections"])]
     parts: Vec<Part>,
-    /// Rounds of the power-loss test
+    /// Rounds of the power-loss and impaired-host tests
     #[arg(long, default_value_t = 10)]
     rounds: usize,
     /// Duration of the elections test
@@ -53,6 +56,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
                 }
                 ("loss", figures.table())
             }
+            Part::Impaired => ("impaired", impaired::measure(arguments.rounds)?),
             Part::Growth => ("growth", growth::measure()?),
             Part::Elections => ("elections", elections(arguments.minutes)),
         };

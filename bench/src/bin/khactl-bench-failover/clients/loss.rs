@@ -66,7 +66,7 @@ fn await_listed(cluster: &Cluster, listed: bool) -> u64 {
     })
 }
 
-fn prepare(cluster: &Cluster, keepalived: Option<&Keepalived<'_>>) {
+pub(super) fn prepare(cluster: &Cluster, keepalived: Option<&Keepalived<'_>>) {
     cluster.await_ready(3);
     until("cp1 holds every address and leads etcd", LONG, || {
         if whole(cluster)? != LOST {

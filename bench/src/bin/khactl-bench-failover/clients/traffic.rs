@@ -12,7 +12,7 @@ use khactl_tests::{Cluster, HostNetwork};
 
 use super::ms_between;
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pace {
