@@ -99,7 +99,7 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@echo "lint: lints"
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
-	@scripts/python-lint scripts/bench-backup.py tests/src/delay.py $(patsubst %,ansible/tests/%_test.py,join node routed) tests/conformance/*.py
+	@scripts/python-lint scripts/bench-backup.py crates/lab/src/impair/delay.py $(patsubst %,ansible/tests/%_test.py,join node routed) tests/conformance/*.py
 	@python3 -B tests/conformance/report_test.py --quiet
 	@scripts/vocabulary
 	@scripts/browser lint

@@ -78,6 +78,9 @@ pub enum LabError {
     /// The action needs a running host.
     #[error("{host} is off: start it first with `khactl lab start {host}`")]
     HostOff { host: String },
+    /// The fault does not apply to this host or this lab.
+    #[error("this fault is not possible on {host}: {reason}")]
+    Impair { host: String, reason: &'static str },
     /// The host did not come up.
     #[error("{host} did not boot: {output}")]
     Boot {

@@ -9,7 +9,9 @@
 //! It holds no state of its own: whether a host is on is read from the kernel, so that any
 //! process may work on any lab.
 
+mod disk;
 mod reboot;
+mod stalls;
 mod stopping;
 
 use std::fs;
@@ -28,6 +30,7 @@ use crate::binaries::{BINARIES_DIR, Binaries};
 use crate::cgroup::HostCgroup;
 use crate::directories::{Directories, directory};
 use crate::error::{LabError, Result};
+use crate::impair::Impairments;
 use crate::init::InitProcess;
 use crate::layout::{HostLayout, Role};
 use crate::node::{self, Nodes};
@@ -72,6 +75,7 @@ pub struct LabHost {
     state_dir: PathBuf,
     switch: Switch,
     binaries: Arc<Binaries>,
+    impairments: Arc<Impairments>,
     /// Set if the host is prepared as a Kubernetes node at boot.
     nodes: Option<Nodes>,
 }
@@ -82,6 +86,7 @@ impl LabHost {
         state_dir: &Path,
         switch: &Switch,
         binaries: &Arc<Binaries>,
+        impairments: &Arc<Impairments>,
         nodes: Option<Nodes>,
     ) -> Self {
         Self {
@@ -90,6 +95,7 @@ impl LabHost {
             state_dir: state_dir.to_owned(),
             switch: switch.clone(),
             binaries: Arc::clone(binaries),
+            impairments: Arc::clone(impairments),
             nodes,
         }
     }
@@ -169,6 +175,7 @@ impl LabHost {
         }
         tool::run("ip", &["netns", "add", &self.layout.netns])?;
         self.switch.plug(&self.layout)?;
+        self.impairments.reapply()?;
         InitProcess::start(
             &self.layout,
             &self.state_dir,
@@ -192,7 +199,7 @@ impl LabHost {
         if let Some(routers) = self.switch.routers() {
             routers.connect(&self.layout, self.exec("bash")?)?;
         }
-        Ok(())
+        self.mount_disk()
     }
 
     /// Connects or disconnects the cable of `eth0`.
@@ -286,6 +293,7 @@ impl LabHost {
         };
         // The port is missing after an interrupted boot.
         let plugged = self.switch.port_down(self.name()).is_ok();
+        self.end_stalls()?;
         if let Ok(init) = self.init() {
             // Killing init kills the host's other processes.
             init.kill();

@@ -14,7 +14,8 @@ use crate::binaries::Binaries;
 use crate::cgroup::HostCgroup;
 use crate::directories::{directory, remove};
 use crate::error::{LabError, Result};
-use crate::host::LabHost;
+use crate::host::{LabHost, Power};
+use crate::impair::{Impairment, Impairments};
 use crate::layout::{self, NETNS_DIR, Role, hosts_of, netns_prefix, state_dir};
 use crate::name::LabName;
 use crate::node::{self, Nodes};
@@ -46,6 +47,8 @@ pub struct LabOptions {
     pub node_bundle: Option<PathBuf>,
     /// The lab does not act on reboot requests; the caller polls [`LabHost::requests_reboot`].
     pub manual_reboots: bool,
+    /// Each control-plane host gets a disk of its own, which the faults of a disk need. See [`LabHost::replace_disk`].
+    pub disks: bool,
     /// The directory with `khad`, `khavip` and `khactl`. Without it hosts boot without an agent.
     pub binaries_dir: Option<PathBuf>,
     /// The bundle's directory; hosts see it as [`Lab::bundle_inside`].
@@ -66,6 +69,7 @@ impl Default for LabOptions {
             node_binaries: None,
             node_bundle: None,
             manual_reboots: false,
+            disks: false,
             binaries_dir: None,
             bundle: None,
             agent_args: Vec::new(),
@@ -80,6 +84,7 @@ pub struct Lab {
     name: LabName,
     binaries: Arc<Binaries>,
     switch: Switch,
+    impairments: Arc<Impairments>,
     /// The control-plane hosts, then the workers, the nodes and the client.
     hosts: Vec<LabHost>,
     owned: bool,
@@ -142,6 +147,9 @@ impl Lab {
         let mut lab = Self::assemble(state, layouts);
         lab.owned = true;
         lab.switch.create()?;
+        if options.disks {
+            lab.hosts().iter().try_for_each(LabHost::replace_disk)?;
+        }
         lab.start_all()?;
         lab.owned = !options.keep;
         Ok(lab)
@@ -173,6 +181,12 @@ impl Lab {
     /// Takes a lab down by name, disks included, whatever state it is in; nothing happens if
     /// there is none.
     pub fn take_down(name: &LabName) -> Result<()> {
+        if let Ok(lab) = Self::open(name.as_str()) {
+            for host in &lab.hosts {
+                // If a disk stays stuck, the wait for the host's processes below fails.
+                let _ = host.end_stalls();
+            }
+        }
         // Reboots run in the switch's namespace, and would create a host's namespace again.
         kill_all_in(&layout::switch_netns(name))?;
         for netns in namespaces_of(name) {
@@ -369,14 +383,50 @@ impl Lab {
         self.switch.cut(&cuts.iter().cloned().collect())
     }
 
-    /// Removes every cut that touches the host.
+    /// Adds a fault, until [`Lab::heal`]. It replaces one of the same kind on the same host or link.
+    pub fn impair(&self, impairment: &Impairment) -> Result<()> {
+        let (host, fault) = (self.host(&impairment.host)?, impairment.fault);
+        if let Some(peer) = &impairment.peer {
+            self.host(peer)?;
+        }
+        let obstacle = impairment.obstacle(self.is_routed()).or_else(|| {
+            if fault.is_of_disk() && !host.has_own_disk() {
+                Some("it has no disk of its own; `khactl lab up --disks` gives one to each control-plane host")
+            } else if !fault.is_of_network() && host.power() != Power::On {
+                Some("it is off or paused")
+            } else {
+                None
+            }
+        });
+        if let Some(reason) = obstacle {
+            return Err(LabError::Impair {
+                host: impairment.host.clone(),
+                reason,
+            });
+        }
+        self.impairments.change(|all| {
+            all.retain(|earlier| !impairment.replaces(earlier));
+            all.push(impairment.clone());
+        })?;
+        if fault.is_of_network() {
+            return Ok(());
+        }
+        // The first error is the cause.
+        host.apply_stalls().inspect_err(|_| drop(host.end_stalls()))
+    }
+
+    /// Removes every cut and every impairment that touches the host.
     pub fn heal(&self, host: &str) -> Result<()> {
-        self.host(host)?;
+        self.host(host)?.end_stalls()?;
+        self.impairments
+            .change(|all| all.retain(|found| !found.touches(host)))?;
         self.switch.heal(host)
     }
 
-    /// Removes all cuts.
+    /// Removes all cuts and impairments.
     pub fn heal_all(&self) -> Result<()> {
+        self.hosts.iter().try_for_each(LabHost::end_stalls)?;
+        self.impairments.change(Vec::clear)?;
         self.switch.heal_all()
     }
 
@@ -400,6 +450,7 @@ impl Lab {
             name: self.name.clone(),
             hosts: self.hosts.iter().map(host_status).collect(),
             cuts: self.switch.cuts()?.into_iter().collect(),
+            impairments: self.impairments.all()?,
         })
     }
 
@@ -434,6 +485,8 @@ impl Lab {
             }
         });
         let switch = Switch::new(&state.name, routers);
+        let state_dir = state_dir(&state.name);
+        let impairments = Arc::new(Impairments::new(&state_dir, &switch, &layouts));
         let binaries = Arc::new(state.binaries);
         let is_node = |layout: &layout::HostLayout| layout.role != Role::Client;
         let agents = binaries.node_bundle.is_some();
@@ -450,13 +503,14 @@ impl Lab {
             .into_iter()
             .map(|layout| {
                 let nodes = nodes.clone().filter(|_| is_node(&layout));
-                LabHost::new(layout, &state_dir(&state.name), &switch, &binaries, nodes)
+                LabHost::new(layout, &state_dir, &switch, &binaries, &impairments, nodes)
             })
             .collect();
         Self {
             name: state.name,
             binaries,
             switch,
+            impairments,
             hosts,
             owned: false,
         }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::binaries::Binaries;
 use crate::error::{LabError, Result};
 use crate::host::Power;
+use crate::impair::Impairment;
 use crate::layout::state_dir;
 use crate::name::LabName;
 use crate::processes::start_time;
@@ -108,6 +109,7 @@ pub struct LabStatus {
     pub hosts: Vec<HostStatus>,
     /// Every direction that is cut.
     pub cuts: Vec<Cut>,
+    pub impairments: Vec<Impairment>,
 }
 
 #[cfg(test)]

@@ -131,6 +131,21 @@ impl Switch {
         self.ip(&format!("link del {host}\n"))
     }
 
+    /// The names of the bridge's ports.
+    pub(crate) fn ports(&self) -> Result<Vec<String>> {
+        self.links(&["master", "br0"])
+    }
+
+    /// The names of the interfaces that `ip link show` selects with this filter.
+    pub(crate) fn links(&self, filter: &[&str]) -> Result<Vec<String>> {
+        let show = ["-n", &self.netns, "-brief", "link", "show"];
+        let listed = tool::run("ip", &[&show, filter].concat())?;
+        let names = listed
+            .lines()
+            .filter_map(|line| line.split([' ', '@']).next());
+        Ok(names.map(str::to_owned).collect())
+    }
+
     /// Adds cuts; those that are there stay.
     pub(crate) fn cut(&self, cuts: &BTreeSet<Cut>) -> Result<()> {
         self.change("add", cuts)
@@ -200,7 +215,7 @@ impl Switch {
         tool::run_with_input("ip", &["-n", &self.netns, "-batch", "-"], batch).map(drop)
     }
 
-    fn nft(&self, ruleset: &str) -> Result<String> {
+    pub(crate) fn nft(&self, ruleset: &str) -> Result<String> {
         tool::run_with_input(
             "ip",
             &["netns", "exec", &self.netns, "nft", "-f", "-"],

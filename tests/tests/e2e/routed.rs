@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use khactl_lab::measure::now_us;
 use khactl_lab::oracle::Oracle;
-use khactl_lab::{Lab, LabName, Routing, Signal, VIP, VIP6};
+use khactl_lab::{Fault, Lab, LabName, Routing, Signal, VIP, VIP6};
 use khactl_tests::{
     Availability, Cluster, FOREIGN_CA, Foreign, LONG, MayFail, Running, SOON, Writer, binaries_dir,
     built_bundle, by_tier, until,
@@ -134,7 +134,7 @@ fn move_vip_to_cp2(cluster: &Cluster) {
 #[test]
 fn long_two_data_hosts_and_a_distant_witness_lose_no_write_when_any_one_is_lost() {
     let cluster = Cluster::boot_routed("e2edistant", HOSTS, Routing::default());
-    let mut relay = cluster.delay(WITNESS, Duration::from_millis(30));
+    cluster.lab().impair(&Fault::Delay(30).on(WITNESS)).unwrap();
     cluster.init("cp1").ok();
     for (host, role) in [("cp2", "control-plane"), (WITNESS, "witness")] {
         let token = cluster.token("cp1", &["--role", role]);
@@ -184,7 +184,6 @@ fn long_two_data_hosts_and_a_distant_witness_lose_no_write_when_any_one_is_lost(
     let (acknowledged, lost) = writer.verify(&cluster);
     cluster.step(&format!("{acknowledged} writes were acknowledged"));
     assert_eq!(lost, [""; 0], "acknowledged and lost");
-    assert!(!relay.has_exited(), "the witness was not distant");
 }
 
 #[test]

@@ -17,7 +17,9 @@ pub enum LabCommand {
     Exec(LabExecArgs),
     /// Partition a host from all other hosts, or from one
     Cut(LabCutArgs),
-    /// Remove a host's network partitions
+    /// Give a host a faulty network, disk or CPU
+    Impair(LabImpairArgs),
+    /// End a host's partitions and impairments
     Heal(LabHostArgs),
     /// Power off a host abruptly
     Kill(LabHostArgs),
@@ -83,6 +85,9 @@ pub struct LabUpArgs {
     /// Put the hosts on separate subnets behind two routers, and announce the VIP over BGP; needs FRR and BIRD
     #[arg(long, conflicts_with = "workers")]
     pub routed: bool,
+    /// Give each control-plane host a block device of its own, which `lab impair` can slow down or stall
+    #[arg(long)]
+    pub disks: bool,
     /// Boot the hosts without creating a cluster
     #[arg(long)]
     pub idle: bool,
@@ -112,6 +117,58 @@ pub struct LabCutArgs {
     /// Which lab
     #[command(flatten)]
     pub lab: LabName,
+}
+
+/// `khactl lab impair`
+#[derive(Debug, Args)]
+pub struct LabImpairArgs {
+    /// The host's name
+    pub host: String,
+    /// Which fault
+    #[command(flatten)]
+    pub fault: LabFaultArgs,
+    /// Impair only the link to this host
+    #[arg(long, value_name = "HOST")]
+    pub from: Option<String>,
+    /// Impair only the packets that HOST sends
+    #[arg(long)]
+    pub one_way: bool,
+    /// Which lab
+    #[command(flatten)]
+    pub lab: LabName,
+}
+
+/// The fault of `khactl lab impair`.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct LabFaultArgs {
+    /// Silently drop IP packets that are larger than this
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u16).range(68..1500))]
+    pub mtu: Option<u16>,
+    /// Drop this share of the packets at random, in each direction
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(1..=100))]
+    pub loss: Option<u8>,
+    /// Add this many milliseconds to each round trip; needs python3
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u16).range(1..))]
+    pub delay: Option<u16>,
+    /// Drop the TCP and UDP packets from and to this port
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub block_port: Option<u16>,
+    /// Cut the host off from the client, which acts as its gateway
+    #[arg(long)]
+    pub lose_gateway: bool,
+    /// Make synchronous writes take about 100 ms; needs `lab up --disks`
+    #[arg(long)]
+    pub slow_disk: bool,
+    /// Let no write to the disk complete; needs `lab up --disks`
+    #[arg(long)]
+    pub stuck_disk: bool,
+    /// Let khad, etcd and the Kubernetes components run for about a tenth of the time
+    #[arg(long)]
+    pub slow_cpu: bool,
+    /// Let the API server run for about a tenth of the time
+    #[arg(long)]
+    pub slow_api_server: bool,
 }
 
 /// `khactl lab exec`

@@ -18,6 +18,7 @@ impl LabHost {
         if self.power() != Power::On {
             return self.kill();
         }
+        self.end_stalls()?;
         if self.has_agent() {
             self.stop_components()?;
         }

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use khactl_errors::{chain, codes};
-use khactl_lab::{CLIENT, Lab, LabName, LabStatus};
+use khactl_lab::{CLIENT, Fault, Impairment, Lab, LabName, LabStatus};
 
 use super::cluster::KUBECONFIG;
 use super::failed;
-use crate::cli::{LabCutArgs, LabExecArgs, LabHostArgs, LabName as LabNameArgs};
+use crate::cli::{LabCutArgs, LabExecArgs, LabHostArgs, LabImpairArgs, LabName as LabNameArgs};
 use crate::failure::{self, Failure};
 use crate::output::{Output, line, table};
 
@@ -29,16 +29,16 @@ fn render(status: &LabStatus) -> String {
         ]
     });
     let hosts = table(&["HOST", "ADDRESS", "POWER", "PROCESSES"], rows);
-    let cuts: Vec<_> = status
+    let cuts = status
         .cuts
         .iter()
-        .map(|cut| format!("cut: {} does not reach {}", cut.from, cut.to))
-        .collect();
-    if cuts.is_empty() {
-        hosts
-    } else {
-        format!("{hosts}\n{}", cuts.join("\n"))
-    }
+        .map(|cut| format!("cut: {} does not reach {}", cut.from, cut.to));
+    let impairments = status
+        .impairments
+        .iter()
+        .map(|found| format!("impaired: {found}"));
+    let lines: Vec<_> = [hosts].into_iter().chain(cuts).chain(impairments).collect();
+    lines.join("\n")
 }
 
 pub(super) fn act(
@@ -60,6 +60,33 @@ pub(super) fn cut(args: &LabCutArgs) -> Result<(), Failure> {
         Some(other) => lab.cut_pair(&args.host, other),
     }
     .map_err(&context)
+}
+
+pub(super) fn impair(args: &LabImpairArgs) -> Result<(), Failure> {
+    let chosen = &args.fault;
+    let faults = [
+        chosen.mtu.map(Fault::Mtu),
+        chosen.loss.map(Fault::Loss),
+        chosen.delay.map(Fault::Delay),
+        chosen.block_port.map(Fault::BlockedPort),
+        chosen.lose_gateway.then_some(Fault::LostGateway),
+        chosen.slow_disk.then_some(Fault::SlowDisk),
+        chosen.stuck_disk.then_some(Fault::StuckDisk),
+        chosen.slow_cpu.then_some(Fault::SlowCpu),
+        chosen.slow_api_server.then_some(Fault::SlowApiServer),
+    ];
+    let Some(fault) = faults.into_iter().flatten().next() else {
+        return Err(failure::usage("no fault is given"));
+    };
+    let impairment = Impairment {
+        host: args.host.clone(),
+        fault,
+        peer: args.from.clone(),
+        one_way: args.one_way,
+    };
+    Lab::open(&args.lab.name)
+        .and_then(|lab| lab.impair(&impairment))
+        .map_err(failed("impair"))
 }
 
 pub(super) fn down(lab: &LabNameArgs) -> Result<(), Failure> {

@@ -39,6 +39,7 @@ pub(super) fn run(command: &LabCommand, output: Output) -> Result<ExitCode, Fail
         LabCommand::Exec(args) => return hosts::exec(args),
         LabCommand::Status(lab) => hosts::status(lab, output),
         LabCommand::Cut(args) => hosts::cut(args),
+        LabCommand::Impair(args) => hosts::impair(args),
         LabCommand::Heal(args) => hosts::act(args, "heal", khactl_lab::Lab::heal),
         LabCommand::Kill(args) => hosts::act(args, "kill", khactl_lab::Lab::kill),
         LabCommand::Start(args) => hosts::act(args, "start", khactl_lab::Lab::start),
@@ -58,6 +59,7 @@ fn up(args: &LabUpArgs, output: Output) -> Result<(), Failure> {
         nodes: args.nodes,
         bundle: args.bundle.clone(),
         routing: args.routed.then(Routing::default),
+        disks: args.disks,
         keep: true,
         ..LabOptions::default()
     };
@@ -93,6 +95,10 @@ fn failed(context: &str) -> impl Fn(LabError) -> Failure {
             LabError::UnknownHost { .. } | LabError::HostOff { .. } => (
                 codes::LAB_HOST_UNAVAILABLE,
                 "khactl lab status shows the hosts",
+            ),
+            LabError::Impair { .. } => (
+                codes::LAB_ACTION_FAILED,
+                "khactl lab impair --help lists the faults",
             ),
             LabError::NodeVersion { .. } => (
                 codes::LAB_BUNDLE_MISSING,
