@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use khactl_lab::measure::now_us;
+use khactl_lab::measure::{micros, now_us};
 
 use crate::wait::try_until;
 use crate::{Cluster, SOON};
@@ -145,6 +145,31 @@ impl<'a> Availability<'a> {
         cluster.step(&format!("clients during {what}: {summary}"));
         let violations = summary.violations(may_fail);
         assert!(violations.is_empty(), "during {what}: {violations:#?}");
+    }
+
+    /// The longest time for which a writer has now had no success.
+    pub fn silence(&self) -> Duration {
+        summary::silence(&self.shared.histories(), now_us())
+    }
+
+    /// Describes a writer of whose writes since a time more than a tenth failed, or at most half were faster than `slow`.
+    pub fn impeded_since(&self, from_us: u64, slow: Duration) -> Option<String> {
+        summary::impeded_since(&self.shared.histories(), from_us, slow)
+    }
+
+    /// Waits until every writer has been served for two seconds at about its usual speed. A slow host causes no gap, so [`MayFail`]
+    /// does not cover this.
+    #[track_caller]
+    pub fn await_unimpeded(&self) {
+        const WINDOW: Duration = Duration::from_secs(2);
+        const SLOW: Duration = Duration::from_millis(140);
+        let (earliest_us, mut last) = (now_us() + micros(WINDOW), None);
+        let served = try_until(SOON, || {
+            last = self.impeded_since(now_us().saturating_sub(micros(WINDOW)), SLOW);
+            (last.is_none() && now_us() >= earliest_us).then_some(())
+        });
+        assert!(served.is_some(), "clients are impeded: {last:?}");
+        self.cluster.step("clients are served at their usual speed");
     }
 
     fn summary(&self) -> Summary {

@@ -79,7 +79,7 @@ pub use series::Series;
 pub use spec::SpecText;
 pub use trace::Trace;
 pub use versions::{MixedCluster, Version};
-pub use view::COMPONENTS;
+pub use view::{COMPONENTS, is_impairment};
 pub use wait::until;
 pub use watch::{CHECKED, Silence, Watch};
 pub use writer::Writer;

@@ -1,6 +1,7 @@
 //! Builds a cluster spec as text, so that tests can also produce invalid ones.
 
 use std::fmt::Write as _;
+use std::net::Ipv4Addr;
 
 use khactl_lab::{VIP, VIP6};
 
@@ -12,6 +13,8 @@ pub struct SpecText {
     /// The VIP, with its prefix length.
     pub vip: String,
     routed: bool,
+    /// The address of `vip.track`.
+    pub track: Option<Ipv4Addr>,
     /// The bundle's directory inside the hosts.
     pub bundle: String,
     /// The Kubernetes version of the bundle.
@@ -29,6 +32,7 @@ impl SpecText {
             name: name.to_owned(),
             vip: format!("{VIP}/24"),
             routed: false,
+            track: None,
             bundle: bundle.to_owned(),
             version: version.to_owned(),
             profile: None,
@@ -90,10 +94,14 @@ impl SpecText {
         } else {
             ""
         };
+        let track = self
+            .track
+            .map(|address| format!("    track: [{address}]\n"))
+            .unwrap_or_default();
         // Writing into a string does not fail.
         let _ = write!(
             text,
-            "metadata:\n  name: {}\nspec:\n  vip:\n    addresses: [{}]\n{mode}{profile}  controlPlane:\n    \
+            "metadata:\n  name: {}\nspec:\n  vip:\n    addresses: [{}]\n{mode}{track}{profile}  controlPlane:\n    \
              kubernetesVersion: {}\n    bundle: {}\n",
             self.name, self.vip, self.version, self.bundle
         );

@@ -22,6 +22,11 @@ pub const COMPONENTS: [&str; 5] = [
     "khavip",
 ];
 
+/// Whether a problem marks a host or a link as impaired. Such a problem outlasts its fault by up to four minutes.
+pub fn is_impairment(problem: &Problem) -> bool {
+    ["KHA3110", "KHA3111", "KHA3112"].contains(&problem.code.as_str())
+}
+
 impl Cluster {
     /// The JSON status from a host's agent; `None` if it does not answer.
     pub fn status_json(&self, host: &str) -> Option<Value> {

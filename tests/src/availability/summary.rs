@@ -108,6 +108,41 @@ pub(super) fn all_served_since(histories: &[History], from_us: u64) -> bool {
     })
 }
 
+/// The longest time for which a writer has now had no success.
+pub(super) fn silence(histories: &[History], now_us: u64) -> Duration {
+    let writers = histories.iter().filter(|history| history.client.writes());
+    let served = writers.filter_map(|writer| {
+        writer
+            .attempts
+            .iter()
+            .rfind(|attempt| attempt.version().is_some())
+    });
+    let oldest_us = served.map(|attempt| attempt.to_us).min().unwrap_or(now_us);
+    Duration::from_micros(now_us.saturating_sub(oldest_us))
+}
+
+/// Describes a writer that has not been served well since a time: more than a tenth of its writes failed, or most were slow.
+pub(super) fn impeded_since(histories: &[History], from_us: u64, slow: Duration) -> Option<String> {
+    let mut writers = histories.iter().filter(|history| history.client.writes());
+    writers.find_map(|writer| {
+        let attempts = writer.since(from_us);
+        let served = || {
+            attempts
+                .iter()
+                .filter(|attempt| attempt.version().is_some())
+        };
+        let fast = served()
+            .filter(|attempt| Duration::from_micros(attempt.to_us - attempt.from_us) <= slow);
+        let (all, served, fast) = (attempts.len(), served().count(), fast.count());
+        (10 * served < 9 * all || 2 * fast <= all).then(|| {
+            format!(
+                "{}: of {all} writes, {served} succeeded, and {fast} within {slow:?}",
+                writer.subject
+            )
+        })
+    })
+}
+
 /// Which writes may fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Requests {

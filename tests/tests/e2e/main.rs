@@ -12,6 +12,7 @@ mod external;
 mod failover;
 mod firewalld;
 mod histories;
+mod impaired;
 mod lab;
 mod leave;
 mod lifecycle;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use khactl_tests::MayFail;
 
-use crate::schedule::{Command, Fault, Partition, Round, Wave};
+use crate::schedule::{Command, Round};
 
 /// `convergence` is the time that the cluster may take to become healthy after the faults.
 pub(crate) fn may_fail(round: &Round, convergence: Duration) -> MayFail {
@@ -18,19 +18,19 @@ pub(crate) fn may_fail(round: &Round, convergence: Duration) -> MayFail {
         _ if round.waves.is_empty() => MayFail::AT_MOVES,
         // A fault on one host during another host's turn costs the quorum.
         Some(command) if takes_turns(command) => until_converged,
-        _ => {
-            let partial = round
-                .waves
-                .iter()
-                .filter(|wave| is_partial(wave))
-                .map(|wave| wave.hold);
-            // A faulty host's Pods stay in their Services, and it may have all replicas of CoreDNS.
-            MayFail {
-                api_outage: MayFail::AT_FAILOVER.api_outage + partial.sum::<Duration>(),
-                ..until_converged
-            }
-        }
+        // A faulty host's Pods stay in their Services, and it may have all replicas of CoreDNS.
+        _ => MayFail {
+            api_outage: MayFail::AT_FAILOVER.api_outage,
+            ..until_converged
+        },
     }
+}
+
+/// Whether the hosts without a fault are a majority that no command stops.
+pub(crate) fn has_healthy_majority(round: &Round) -> bool {
+    round
+        .command
+        .is_none_or(|(_, command)| command != Command::Restore && !takes_turns(command))
 }
 
 fn takes_turns(command: Command) -> bool {
@@ -39,10 +39,4 @@ fn takes_turns(command: Command) -> bool {
         command,
         Restart(_) | ApplyConfig { .. } | Etcd("defrag") | UpgradeOrRollBack | Rotate(_) | Reboot
     )
-}
-
-/// khactl does not route around a host that is only partly cut off.
-fn is_partial(wave: &Wave) -> bool {
-    let mut faults = wave.faults.iter();
-    faults.any(|(_, fault)| matches!(fault, Fault::Partition(kind) if *kind != Partition::Both))
 }

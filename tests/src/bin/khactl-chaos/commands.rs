@@ -54,7 +54,9 @@ impl<'a> Operator<'a> {
     }
 
     pub(crate) fn spec(&self, verbosity: usize) -> String {
-        let (base, share) = (self.cluster.spec().yaml(), self.share.path().display());
+        let mut base = self.cluster.spec();
+        base.track = Some(self.cluster.lab().client().address());
+        let (base, share) = (base.yaml(), self.share.path().display());
         let repair = if self.repair {
             "  repair: {minInterval: 1s}\n"
         } else {

@@ -11,8 +11,7 @@ use khactl_lab::LabHost;
 
 use crate::schedule::{Harm, PARTS, Part};
 
-/// Inside the host. The image is sparse.
-const IMAGE: &str = "/var/log/khactl/disk/image";
+/// Inside the host.
 const DATA: &str = "/var/lib/khactl";
 /// `nobody`
 const NOBODY_UID: u32 = 65_534;
@@ -24,21 +23,9 @@ pub(crate) struct Disk<'a>(pub(crate) &'a LabHost);
 impl Disk<'_> {
     /// Gives the host an empty disk, and removes its files as a node.
     pub(crate) fn create(&self) -> Result<()> {
-        self.0.kill()?;
+        self.0.replace_disk()?;
         remove(&self.0.layout().disk.join("node"))?;
-        self.0.boot()?;
-        self.shell(&format!(
-            "rm -rf /var/log/khactl/disk; mkdir /var/log/khactl/disk; truncate -s 6G {IMAGE}; mkfs.ext4 -q -m 0 {IMAGE}"
-        ))?;
-        self.boot()?;
-        self.shell(&format!("chmod 711 {DATA}"))?;
-        Ok(self.0.start_agent()?)
-    }
-
-    /// Boots the host and mounts the disk, without starting khad.
-    pub(crate) fn boot(&self) -> Result<()> {
-        self.0.boot()?;
-        self.shell(&format!("mount -o loop {IMAGE} {DATA}"))
+        Ok(self.0.start()?)
     }
 
     pub(crate) fn fill(&self) -> Result<()> {

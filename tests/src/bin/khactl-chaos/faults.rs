@@ -1,7 +1,7 @@
 //! Begins and ends one fault on a lab host.
 
 use anyhow::Result;
-use khactl_lab::{Cut, LabHost};
+use khactl_lab::{Cut, Impairment, LabHost};
 use khactl_tests::Cluster;
 
 use crate::disk::Disk;
@@ -14,6 +14,15 @@ pub(crate) fn begin(cluster: &Cluster, index: usize, fault: Fault) -> Result<()>
         Fault::PowerCut => host.kill()?,
         Fault::Pause => host.pause()?,
         Fault::Partition(partition) => cluster.lab().cut_each(&cuts(hosts, index, partition))?,
+        Fault::Impaired {
+            fault,
+            one_peer,
+            one_way,
+        } => cluster.lab().impair(&Impairment {
+            peer: one_peer.then(|| hosts[(index + 1) % hosts.len()].name().to_owned()),
+            one_way,
+            ..fault.on(host.name())
+        })?,
         Fault::FullDisk => disk.fill()?,
         Fault::Corruption => cluster.corrupt_canary(host.name()),
         Fault::Damage { part, harm, file } => {
@@ -21,7 +30,7 @@ pub(crate) fn begin(cluster: &Cluster, index: usize, fault: Fault) -> Result<()>
             let live = part == Part::Certificates && file.is_some_and(|file| file % 2 == 0);
             if !live {
                 host.kill()?;
-                disk.boot()?;
+                host.boot()?;
             }
             let harmed = disk.damage(part, harm, file)?;
             let when = if live {
@@ -48,14 +57,14 @@ pub(crate) fn end(cluster: &Cluster, index: usize, fault: Fault) -> Result<()> {
     let host = &cluster.lab().hosts()[index];
     let disk = Disk(host);
     match fault {
-        Fault::PowerCut => disk.boot()?,
+        Fault::PowerCut => host.boot()?,
         Fault::Pause => host.resume()?,
-        Fault::Partition(_) => cluster.lab().heal(host.name())?,
+        Fault::Partition(_) | Fault::Impaired { .. } => cluster.lab().heal(host.name())?,
         Fault::FullDisk => disk.empty()?,
         Fault::Damage { .. } | Fault::Corruption => {}
         Fault::Rollback { part, .. } => {
             host.kill()?;
-            disk.boot()?;
+            host.boot()?;
             disk.roll_back(part)?;
         }
     }

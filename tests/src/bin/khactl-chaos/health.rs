@@ -1,6 +1,6 @@
 //! Whether the cluster has converged, by every agent's status.
 
-use khactl_model::status::ClusterStatus;
+use khactl_model::status::{ClusterStatus, Problem};
 use khactl_tests::Cluster;
 
 /// Problems that describe the machine and its load: weak fencing, a short lease, and an even number of hosts.
@@ -18,9 +18,20 @@ pub(crate) fn unconverged(cluster: &Cluster) -> Option<String> {
     })
 }
 
-fn shortfall(status: &ClusterStatus, hosts: usize) -> Option<String> {
+/// Whether a status gives no reason for an outage.
+pub(crate) fn is_green(status: &ClusterStatus) -> bool {
+    let mut operations = status.operations.iter();
+    first_problem(status).is_none()
+        && !operations.any(|found| found.kind == "restore" && found.state == "running")
+}
+
+fn first_problem(status: &ClusterStatus) -> Option<&Problem> {
     let mut problems = status.problems.iter();
-    if let Some(problem) = problems.find(|found| !OF_THE_MACHINE.contains(&found.code.as_str())) {
+    problems.find(|found| !OF_THE_MACHINE.contains(&found.code.as_str()))
+}
+
+fn shortfall(status: &ClusterStatus, hosts: usize) -> Option<String> {
+    if let Some(problem) = first_problem(status) {
         return Some(format!(
             "{} on {}: {}",
             problem.code, problem.host, problem.text

@@ -24,7 +24,6 @@ use khactl_sys::clock::boottime;
 use khactl_tests::{Cluster, Random, binaries_dir, built_bundle, bundle_of, node_lab};
 
 use commands::Operator;
-use disk::Disk;
 use report::Report;
 use run::Run;
 use schedule::{Kind, Schedule};
@@ -109,12 +108,10 @@ fn main() -> Result<ExitCode> {
         },
         nodes => node_lab(schedule.hosts, nodes, &bundle),
     };
-    // A boot must mount the host's disk, and must not coincide with the start of a fault.
+    // A boot must not coincide with the start of a fault.
     options.manual_reboots = true;
+    options.disks = true;
     let cluster = Cluster::boot_lab("chaos", &bundle, options);
-    for host in cluster.lab().hosts() {
-        Disk(host).create()?;
-    }
     let operator = Operator::new(&cluster, repair)?;
     cluster.form_from(&operator.spec(0));
     cluster.join_nodes();

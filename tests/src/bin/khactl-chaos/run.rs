@@ -3,20 +3,20 @@
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
-use khactl_lab::measure::micros;
+use anyhow::{Context, Result, bail, ensure};
+use khactl_lab::measure::{micros, now_us};
 use khactl_lab::oracle::Oracle;
 use khactl_lab::{LabHost, Power, Role, VIP};
 use khactl_model::status::ClusterStatus;
 use khactl_sys::clock::boottime;
-use khactl_tests::{Availability, Cluster, Running};
+use khactl_tests::{Availability, Cluster, Running, is_impairment};
 
-use crate::allowance::may_fail;
+use crate::allowance::{has_healthy_majority, may_fail};
 use crate::commands::Operator;
 use crate::disk::Disk;
 use crate::reads::Reads;
 use crate::report::Report;
-use crate::schedule::{Fault, Round};
+use crate::schedule::{Fault, Round, Wave};
 use crate::secrets::{RESTORE_GAP, Secrets};
 use crate::{faults, health, recovery};
 
@@ -25,6 +25,16 @@ const POLL: Duration = Duration::from_secs(1);
 /// A cluster has converged once it stays healthy for this long. The leader trusts a host's last report for some seconds.
 const STABLE: Duration = Duration::from_secs(5);
 const COMMAND_LIMIT: Duration = Duration::from_mins(10);
+/// khactl's time to route around a fault.
+const REACTION: Duration = Duration::from_secs(20);
+/// After that, clients are judged if the fault lasts this much longer. A write that hangs ends by then.
+const JUDGED_MIN: Duration = Duration::from_secs(10);
+/// Most writes must then be faster than this.
+const SLOW_WRITE: Duration = Duration::from_secs(1);
+/// The status must show a problem once a writer has not been served for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// A host stays marked as impaired for up to four minutes after its fault, and rolling operations wait for it.
+const MARKED_MAX: Duration = Duration::from_secs(250);
 
 pub(crate) struct Run<'a> {
     cluster: &'a Cluster,
@@ -37,6 +47,10 @@ pub(crate) struct Run<'a> {
     oracle: Oracle,
     /// How many overlaps of the oracle have been reported.
     overlaps: usize,
+    /// The clients of the current round.
+    clients: Option<Availability<'a>>,
+    /// Whether this round has reported a green status during an outage.
+    falsely_green: bool,
 }
 
 impl<'a> Run<'a> {
@@ -55,6 +69,8 @@ impl<'a> Run<'a> {
             limit,
             operator,
             overlaps: 0,
+            clients: None,
+            falsely_green: false,
         })
     }
 
@@ -76,7 +92,8 @@ impl<'a> Run<'a> {
             recovery::recover(cluster, planned)?;
             self.reads.take_stale();
         }
-        let availability = Availability::start(cluster);
+        self.clients = Some(Availability::start(cluster));
+        self.falsely_green = false;
         let command = round
             .command
             .map(|(host, command)| self.operator.start(&names[host], command));
@@ -93,7 +110,7 @@ impl<'a> Run<'a> {
                 .iter()
                 .any(|(_, fault)| !matches!(fault, Fault::Damage { .. } | Fault::Corruption))
             {
-                self.supervise_for(wave.hold, round);
+                self.hold(wave, round);
             }
             for &(host, fault) in &wave.faults {
                 faults::end(cluster, host, fault)?;
@@ -105,7 +122,7 @@ impl<'a> Run<'a> {
             Some((command.restores?, succeeded))
         });
         self.converge(round)?;
-        let summary = availability.finish();
+        let summary = self.clients.take().context("no clients")?.finish();
         cluster.step(&format!("  clients: {summary}"));
         self.report.check(
             "clients not served",
@@ -139,6 +156,7 @@ impl<'a> Run<'a> {
 
     /// Stops the writer, and compares its record with the API, and then with the backup, restored on a clean host.
     pub(crate) fn finish(mut self) -> Result<()> {
+        self.clients = None;
         let spans = self.oracle.answers()?.spans().len();
         self.report
             .add("VIP: periods with one holder", spans as u64);
@@ -176,6 +194,59 @@ impl<'a> Run<'a> {
             "the backup holds corrupt data"
         );
         Ok(())
+    }
+
+    /// Lets a wave's faults last, and checks that khactl has routed around them.
+    fn hold(&mut self, wave: &Wave, round: &Round) {
+        let judged_from_us = now_us() + micros(REACTION);
+        self.supervise_for(wave.hold, round);
+        if wave.hold >= REACTION + JUDGED_MIN
+            && has_healthy_majority(round)
+            && let Some(clients) = &self.clients
+        {
+            let impeded = clients.impeded_since(judged_from_us, SLOW_WRITE);
+            let impeded = Vec::from_iter(impeded.map(|text| format!("{text}: {:?}", wave.faults)));
+            self.report.add("long faults judged", 1);
+            self.report.check("long faults not routed around", &impeded);
+        }
+    }
+
+    /// Reports a host without a fault whose status is green during an outage.
+    fn check_status(&mut self, round: &Round) {
+        let is_out = || {
+            self.clients
+                .as_ref()
+                .is_some_and(|clients| clients.silence() >= SILENCE_MAX)
+        };
+        if self.falsely_green || !is_out() {
+            return;
+        }
+        let hosts = self.cluster.names().into_iter().enumerate();
+        let mut spared = hosts.filter(|(index, _)| !round.victims.contains(index));
+        let green = spared.find(|(_, host)| {
+            self.cluster
+                .status(host)
+                .is_some_and(|status| health::is_green(&status))
+        });
+        // The outage may have ended meanwhile, and a writer notices that only when its request times out.
+        if let Some((_, host)) = green.filter(|_| is_out() && !self.serves_new_client()) {
+            self.falsely_green = true;
+            self.report.violation(format!(
+                "the status on {host} is green, but clients are not served: {round:?}"
+            ));
+        }
+    }
+
+    fn serves_new_client(&self) -> bool {
+        let stamp = format!("chaos={}", now_us());
+        let annotate = [
+            "annotate",
+            "--overwrite",
+            "--request-timeout=3s",
+            "namespace/default",
+            &stamp,
+        ];
+        self.cluster.kubectl(&annotate).is_ok()
     }
 
     /// Takes a backup if a member is corrupt. That compares the members, which etcd does by itself only every four hours.
@@ -229,11 +300,15 @@ impl<'a> Run<'a> {
     }
 
     fn converge(&mut self, round: &Round) -> Result<()> {
-        let began = boottime();
+        let mut began = boottime();
+        let marked_until = began + MARKED_MAX;
         let mut healthy_since = None;
         let took = loop {
             let now = boottime();
             if let Some(status) = self.cluster.leaders_status() {
+                if now < marked_until && status.problems.iter().any(is_impairment) {
+                    began = now;
+                }
                 self.resume_paused(&status);
                 for host in &status.maintenance {
                     self.cluster.khactl(
@@ -281,6 +356,7 @@ impl<'a> Run<'a> {
         while boottime() < end {
             thread::sleep(POLL.min(end.saturating_sub(boottime())));
             self.reboot_on_request();
+            self.check_status(round);
             for (index, host) in self.cluster.lab().hosts().iter().enumerate() {
                 if host.power() != Power::On || !host.processes_named("khad").is_empty() {
                     continue;
@@ -328,7 +404,7 @@ impl<'a> Run<'a> {
             return Ok(host.reboot()?);
         }
         host.stop(POLL)?;
-        Disk(host).boot()?;
+        host.boot()?;
         self.start_agent(index);
         Ok(())
     }

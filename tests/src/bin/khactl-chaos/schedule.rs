@@ -7,6 +7,8 @@ use clap::ValueEnum;
 
 /// A round's faults last from 1 s up to this, which is longer than every timeout that detects one.
 const HOLD_SECONDS_MAX: usize = 25;
+/// An impairment or a partition lasts from 1 s up to this, so that half of them outlast khactl's time to react by enough to be judged.
+const LONG_HOLD_SECONDS_MAX: usize = 60;
 /// A second fault strikes up to this long after the first has ended, while the host recovers.
 const GAP_SECONDS_MAX: usize = 12;
 const COMPONENTS: [&str; 5] = [
@@ -34,6 +36,12 @@ pub(crate) enum Kind {
     PowerCut,
     Pause,
     Partition,
+    /// A size limit for packets, loss, delay, a blocked port or a lost gateway
+    ImpairedNetwork,
+    /// A slow or a stuck disk
+    ImpairedDisk,
+    /// A slow CPU or a slow API server
+    ImpairedCpu,
     FullDisk,
     Damage,
     Rollback,
@@ -97,6 +105,12 @@ pub(crate) enum Fault {
     PowerCut,
     Pause,
     Partition(Partition),
+    Impaired {
+        fault: khactl_lab::Fault,
+        /// Only on the link to the next host.
+        one_peer: bool,
+        one_way: bool,
+    },
     FullDisk,
     Corruption,
     Damage {
@@ -191,8 +205,16 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             .map(|_| spared.remove((self.dice)(spared.len())))
             .collect();
         let mut waves = Vec::new();
-        let mut faults =
-            self.enabled(&[Kind::PowerCut, Kind::Pause, Kind::Partition, Kind::FullDisk]);
+        let mut faults = self.enabled(&[
+            Kind::PowerCut,
+            Kind::Pause,
+            Kind::Partition,
+            Kind::ImpairedNetwork,
+            Kind::ImpairedNetwork,
+            Kind::ImpairedDisk,
+            Kind::ImpairedCpu,
+            Kind::FullDisk,
+        ]);
         let transient = faults.clone();
         // Damage has the most variations.
         faults.extend(self.enabled(&[
@@ -257,7 +279,13 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
                 .iter()
                 .filter_map(|host| Some((*host, self.fault(kind)?)))
                 .collect(),
-            hold: self.seconds(HOLD_SECONDS_MAX),
+            hold: self.seconds(match kind {
+                Kind::Partition
+                | Kind::ImpairedNetwork
+                | Kind::ImpairedDisk
+                | Kind::ImpairedCpu => LONG_HOLD_SECONDS_MAX,
+                _ => HOLD_SECONDS_MAX,
+            }),
         }
     }
 
@@ -268,6 +296,7 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             Kind::PowerCut => Fault::PowerCut,
             Kind::Pause => Fault::Pause,
             Kind::Partition => Fault::Partition(self.pick(&[Both, Inbound, Outbound, OnePeer])),
+            Kind::ImpairedNetwork | Kind::ImpairedDisk | Kind::ImpairedCpu => self.impairment(kind),
             Kind::FullDisk => Fault::FullDisk,
             Kind::Damage => Fault::Damage {
                 part: self.pick(&PARTS),
@@ -289,6 +318,30 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
                 return None;
             }
         })
+    }
+
+    fn impairment(&mut self, kind: Kind) -> Fault {
+        use khactl_lab::Fault::{
+            BlockedPort, Delay, Loss, LostGateway, Mtu, SlowApiServer, SlowCpu, SlowDisk, StuckDisk,
+        };
+        let faults = match kind {
+            Kind::ImpairedDisk => vec![SlowDisk, StuckDisk],
+            Kind::ImpairedCpu => vec![SlowCpu, SlowApiServer],
+            _ => vec![
+                Mtu(self.pick(&[1280, 1450])),
+                Loss(self.pick(&[15, 30, 60])),
+                Delay(self.pick(&[100, 300, 1000])),
+                BlockedPort(self.pick(&[2380, 6443, 9443])),
+                LostGateway,
+            ],
+        };
+        let fault = self.pick(&faults);
+        let of_links = kind == Kind::ImpairedNetwork && fault != LostGateway;
+        Fault::Impaired {
+            fault,
+            one_peer: of_links && (self.dice)(3) == 0,
+            one_way: of_links && (self.dice)(4) == 0,
+        }
     }
 
     /// A repair discards data, so it counts as damage, and names a victim.
@@ -344,6 +397,14 @@ impl fmt::Display for Fault {
             Self::PowerCut => f.write_str("power cut"),
             Self::Pause => f.write_str("pause"),
             Self::Partition(_) => f.write_str("partition"),
+            Self::Impaired { fault, .. } => {
+                let name = format!("{fault:?}");
+                write!(
+                    f,
+                    "impaired by {}",
+                    name.split('(').next().unwrap_or_default()
+                )
+            }
             Self::FullDisk => f.write_str("full disk"),
             Self::Corruption => f.write_str("silent corruption"),
             Self::Damage { part, .. } => write!(f, "damage to {part:?}"),
