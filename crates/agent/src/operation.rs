@@ -23,6 +23,7 @@ pub(crate) mod restart;
 pub(crate) mod restore;
 pub(crate) mod rotate;
 mod seed;
+pub(crate) mod transfer;
 pub(crate) mod upgrade;
 pub(crate) mod worker_token;
 

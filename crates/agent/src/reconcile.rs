@@ -7,6 +7,7 @@ pub(crate) mod etcd_loop;
 mod etcd_peers;
 mod etcd_transfer;
 pub(crate) mod executor;
+pub(crate) mod health;
 pub(crate) mod host_loop;
 pub(crate) mod leader_loop;
 pub(crate) mod nodes;

@@ -9,6 +9,7 @@ pub(crate) mod etcd_client;
 pub(crate) mod etcd_hashes;
 pub(crate) mod features;
 pub(crate) mod fences;
+pub(crate) mod health;
 pub(crate) mod identities;
 mod identity_copy;
 pub(crate) mod leader_status;

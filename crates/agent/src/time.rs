@@ -33,9 +33,13 @@ pub(crate) async fn pause(time: Duration) {
 /// Sleeps for between half and one and a half periods, until a multiple of the period on a clock that all tasks share. Permanent polls
 /// use it so that they wake the process together: a wakeup costs more CPU time than most of them do.
 pub(crate) async fn tick(period: Duration) {
+    pause(next_tick_at(period).saturating_sub(monotonic())).await;
+}
+
+/// When [`tick`] would return, on the monotonic clock.
+pub(crate) fn next_tick_at(period: Duration) -> Duration {
     static ORIGIN: LazyLock<Duration> = LazyLock::new(monotonic);
-    let elapsed = monotonic().saturating_sub(*ORIGIN);
-    pause(next_tick(elapsed, period).saturating_sub(elapsed)).await;
+    *ORIGIN + next_tick(monotonic().saturating_sub(*ORIGIN), period)
 }
 
 fn next_tick(elapsed: Duration, period: Duration) -> Duration {

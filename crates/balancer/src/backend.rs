@@ -48,7 +48,7 @@ struct State {
     config: BackendConfig,
     health: Health,
     record: CheckHistory,
-    /// Its connections were reset because it fails while another backend is healthy.
+    /// Its connections were reset because it fails or is evicted while another backend is healthy.
     cut_off: bool,
     suspicion: Suspicion,
     reason: String,
@@ -152,13 +152,14 @@ impl Backend {
     }
 
     /// Resets an unhealthy backend's connections once a healthy one proves that the failure is isolated and any shutdown grace has
-    /// passed.
-    pub(crate) fn cut_if_failing_alone(&self, healthy: &[CheckHistory]) {
+    /// passed, and an evicted one's once another is available.
+    pub(crate) fn cut_if_failing_alone(&self, healthy: &[CheckHistory], any_available: bool) {
         let begins = {
             let mut state = self.state();
             let at = monotonic();
             let fails_alone = |other| state.record.fails_alone(other, at);
-            let now = state.health.is_unhealthy() && healthy.iter().any(fails_alone);
+            let now = (state.health.is_unhealthy() && healthy.iter().any(fails_alone))
+                || (state.config.evicted && state.config.draining && any_available);
             let before = std::mem::replace(&mut state.cut_off, now);
             now && !before
         };

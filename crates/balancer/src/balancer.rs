@@ -303,8 +303,9 @@ impl Shared {
                 .iter()
                 .filter_map(|backend| backend.history_if_healthy())
                 .collect();
+            let any_available = backends.iter().any(|backend| backend.is_available());
             for backend in &backends {
-                backend.cut_if_failing_alone(&healthy);
+                backend.cut_if_failing_alone(&healthy, any_available);
             }
             let changed = *present == healthy.is_empty();
             *present = !healthy.is_empty();

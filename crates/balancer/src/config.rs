@@ -57,7 +57,7 @@ pub enum Method {
     SourceHash,
 }
 
-/// One apiserver. Weight and the two flags may change without disturbing a connection.
+/// One apiserver. Weight and the flags may change without disturbing a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackendConfig {
     /// The name of its host, for status and logs.
@@ -69,6 +69,8 @@ pub struct BackendConfig {
     pub local: bool,
     /// It is about to be stopped. Its connections stay open, and new ones go elsewhere if possible.
     pub draining: bool,
+    /// With `draining`: its host is impaired. Its open connections are reset once another backend is available.
+    pub evicted: bool,
 }
 
 /// Health check settings. A check passes if a GET returns 2xx within the timeout.

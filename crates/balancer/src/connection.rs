@@ -475,6 +475,7 @@ mod tests {
             weight: 1,
             local: false,
             draining: false,
+            evicted: false,
         };
         Arc::new(Backend::new(config, &HealthConfig::default()))
     }

@@ -143,6 +143,7 @@ mod tests {
             weight: 1,
             local: false,
             draining: false,
+            evicted: false,
         };
         let backend = Arc::new(Backend::new(config, &HealthConfig::default()));
         let choice = Choice::of(&backend);

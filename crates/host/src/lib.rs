@@ -6,12 +6,14 @@
 
 pub mod access;
 pub mod bundle;
+pub mod disk_probe;
 pub mod error;
 pub mod etcd;
 pub mod files;
 pub mod leader_lease;
 pub mod logs;
 pub mod metrics;
+pub mod neighbor;
 pub mod network;
 mod offload;
 pub mod ports;

@@ -47,6 +47,13 @@ pub fn interface_of(interfaces: &[Interface], address: IpAddr) -> Option<(&Inter
     })
 }
 
+/// The MTU of the interface that has `address`. May block.
+pub fn mtu_of(address: IpAddr) -> Option<u32> {
+    let index = interface_of(&interfaces().ok()?, address)?.0.index;
+    let mut channel = khactl_netlink::channel::Channel::route().ok()?;
+    khactl_netlink::route::link(&mut channel, index).ok()?.mtu
+}
+
 /// Free and total bytes of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {

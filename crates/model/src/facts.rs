@@ -68,6 +68,9 @@ pub struct Facts {
     /// Hosts whose API server fails its own readiness probe, or that are shutting down, according to a recent message from the leader.
     #[serde(default)]
     pub unready: BTreeSet<u64>,
+    /// The hosts whose API server this host's balancer avoids, because they are impaired or behind a bad link.
+    #[serde(default)]
+    pub avoided: BTreeMap<u64, crate::health::Avoided>,
     /// The running khavip has another version than khad, and another binary has been installed since it started.
     #[serde(default)]
     pub khavip_outdated: bool,

@@ -10,7 +10,8 @@ pub struct Observation {
     pub host_id: u64,
     /// Tells two observations of one host apart. Only that host's clock can interpret it.
     pub made_ms: u64,
-    /// By the peer's host ID. A peer with an older agent has no entry.
+    pub up: Uptimes,
+    /// By the peer's host ID. The agents' port of a peer with an older agent is not measured.
     pub links: BTreeMap<u64, LinkFact>,
     /// Synchronous writes to the disk with etcd's data.
     pub disk: Option<Timing>,
@@ -20,19 +21,33 @@ pub struct Observation {
     pub api: Option<Timing>,
     /// Work of khactl's own, such as a backup, loads the host.
     pub busy: bool,
-    /// `None`: it has no gateway that answers ARP or neighbor discovery, or cannot hold the VIP.
+    /// Its API server has just started, which takes all the CPU time that it gets.
+    pub starting: bool,
+    /// `None`: it has no gateway on an Ethernet link, or cannot hold the VIP.
     pub gateway: Option<GatewayFact>,
     /// `None`: its etcd member does not answer.
     pub etcd: Option<EtcdFact>,
-    /// Its own balancer finds its API server healthy.
-    pub serves_api: bool,
-    pub holds_vip: bool,
+    /// It has an API server that is not being stopped. That may fail its checks because of another host's fault.
+    pub runs_api: bool,
     /// Its khavip could acquire the VIP.
     pub can_hold_vip: bool,
-    /// It has found itself impaired, and has not recovered yet.
-    pub impaired: bool,
+    /// The Lease holder identities of controllers that it has stopped because it is impaired, and whose exit it has seen.
+    pub stopped_holders: BTreeSet<String>,
     /// The hosts whose etcd data a comparison or an alarm has put in doubt.
     pub suspect_data: BTreeSet<u64>,
+}
+
+/// For how long each has been up without a break; 0 if it is not.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Uptimes {
+    pub agent_ms: u64,
+    pub khavip_ms: u64,
+    pub etcd_ms: u64,
+    /// Its API server, according to its own balancer.
+    pub api_ms: u64,
+    /// The VIP on this host.
+    pub vip_ms: u64,
 }
 
 /// The probes from one member to another.
@@ -51,8 +66,8 @@ pub struct LinkFact {
     pub api_failing_ms: u64,
     /// For how long the peer has held the VIP without accepting this host's connections to it, after it had done so.
     pub vip_failing_ms: u64,
-    /// For how long no datagram of the VIP's lease has arrived from the peer.
-    pub lease_silent_ms: u64,
+    /// For how long no datagram of the VIP's lease has arrived from the peer; `None` unless both take part in the lease.
+    pub lease_silent_ms: Option<u64>,
 }
 
 /// The recent results of one kind of probe.
@@ -74,8 +89,9 @@ pub struct Timing {
 pub struct GatewayFact {
     /// The next hops of its default route, or the addresses of `vip.track`.
     pub addresses: Vec<String>,
-    /// For how long none of them has answered.
+    /// For how long none of them has answered, or for how long one has answered every probe. The other figure is 0.
     pub silent_ms: u64,
+    pub answering_ms: u64,
     /// One of them has answered before.
     pub has_answered: bool,
 }
@@ -86,6 +102,15 @@ pub struct EtcdFact {
     pub is_leader: bool,
     pub has_leader: bool,
     pub term: u64,
+}
+
+/// How a balancer treats a backend that has a fault, or is behind one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Avoided {
+    /// It gets no new connections.
+    Drained,
+    /// Its open connections are closed too.
+    Evicted,
 }
 
 /// The links between the members, and each member's own measurements. Scripts depend on these fields.

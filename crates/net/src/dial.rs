@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustls::{CertificateError, ClientConfig};
 use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -84,8 +84,18 @@ pub(super) async fn dial(
     config: Arc<ClientConfig>,
     deadline: Duration,
 ) -> Result<TlsStream<TcpStream>, DialError> {
+    dial_limited(address, config, deadline, None).await
+}
+
+/// Like [`dial`]. Neither end sends a TCP segment larger than `segment_bytes`, because the limit is announced to the server.
+pub(super) async fn dial_limited(
+    address: SocketAddr,
+    config: Arc<ClientConfig>,
+    deadline: Duration,
+    segment_bytes: Option<u16>,
+) -> Result<TlsStream<TcpStream>, DialError> {
     let attempt = async {
-        let stream = TcpStream::connect(address)
+        let stream = connect(address, segment_bytes)
             .await
             .map_err(|source| connect_error(address, source))?;
         stream
@@ -104,6 +114,18 @@ pub(super) async fn dial(
             after: deadline,
         }),
     }
+}
+
+async fn connect(address: SocketAddr, segment_bytes: Option<u16>) -> io::Result<TcpStream> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
+    if let Some(bytes) = segment_bytes {
+        socket2::SockRef::from(&socket).set_tcp_mss(bytes.into())?;
+    }
+    socket.connect(address).await
 }
 
 fn connect_error(address: SocketAddr, source: io::Error) -> DialError {

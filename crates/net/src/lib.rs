@@ -33,7 +33,7 @@ pub use khactl_proto::refusal;
 pub use listener::TlsListener;
 pub use loopback::LoopbackListener;
 pub use members::connect_member;
-pub use peers::Peers;
+pub use peers::{Peers, SMALL_SEGMENT_BYTES};
 pub use pinned::connect_pinned;
 pub use probe::{ProbeResponder, probe_back};
 pub use unix::UnixSocket;

@@ -18,9 +18,13 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use super::certificate::LiveCertificate;
-use super::dial::{DialError, dial};
+use super::dial::{DialError, dial_limited};
 use super::identity::Identity;
 use super::tls::{Presented, ServerPolicy, client, provider};
+
+/// The segment size of the shared channels, which every IPv4 path must carry. Raft, reports and commands therefore keep working where
+/// a wrong MTU drops larger packets without notice.
+pub const SMALL_SEGMENT_BYTES: u16 = 536;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A dead peer is detected after the interval plus the timeout.
@@ -71,17 +75,25 @@ impl Peers {
             .entry(address)
             .or_insert_with(|| Entry {
                 host: None,
-                channel: self.open(address, None),
+                channel: self.open(address, None, Some(SMALL_SEGMENT_BYTES)),
             })
             .channel
             .clone()
     }
 
-    /// A dedicated connection to the agent, for bulk transfers that would delay calls on the shared one.
+    /// A dedicated connection to the agent with full-size segments, for bulk transfers that would delay calls on the shared one.
     pub fn dedicated_channel(&self, address: SocketAddr) -> Channel {
+        self.open(address, self.host_at(address), None)
+    }
+
+    /// A dedicated connection whose TCP segments have at most this size.
+    pub fn limited_channel(&self, address: SocketAddr, segment_bytes: u16) -> Channel {
+        self.open(address, self.host_at(address), Some(segment_bytes))
+    }
+
+    fn host_at(&self, address: SocketAddr) -> Option<String> {
         let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        let host = entries.get(&address).and_then(|entry| entry.host.clone());
-        self.open(address, host)
+        entries.get(&address).and_then(|entry| entry.host.clone())
     }
 
     /// Sets the current hosts as (address, name). Entries of removed or moved hosts are dropped; their channels close with the last
@@ -92,19 +104,28 @@ impl Peers {
         entries.retain(|address, entry| members.get(address) == entry.host.as_ref());
         for (address, host) in members {
             entries.entry(address).or_insert_with(|| Entry {
-                channel: self.open(address, Some(host.clone())),
+                channel: self.open(address, Some(host.clone()), Some(SMALL_SEGMENT_BYTES)),
                 host: Some(host),
             });
         }
     }
 
-    fn open(&self, address: SocketAddr, host: Option<String>) -> Channel {
+    fn open(
+        &self,
+        address: SocketAddr,
+        host: Option<String>,
+        segment_bytes: Option<u16>,
+    ) -> Channel {
         let timeout = self.connect_timeout;
         let own = Arc::clone(&self.own);
         let connector = service_fn(move |_| {
             let own = Arc::clone(&own);
             let host = host.clone();
-            async move { connect(address, own, host, timeout).await.map(TokioIo::new) }
+            async move {
+                connect(address, own, host, timeout, segment_bytes)
+                    .await
+                    .map(TokioIo::new)
+            }
         });
         endpoint(address)
             .keep_alive_timeout(timeout.max(KEEPALIVE_TIMEOUT))
@@ -127,6 +148,7 @@ async fn connect(
     own: Arc<LiveCertificate>,
     host: Option<String>,
     timeout: Duration,
+    segment_bytes: Option<u16>,
 ) -> Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>, DialError> {
     let policy = PeerPolicy { ca: own.ca(), host };
     let own: Arc<dyn ResolvesClientCert> = own;
@@ -134,7 +156,7 @@ async fn connect(
         address,
         source: std::io::Error::other(source),
     })?;
-    dial(address, config, timeout).await
+    dial_limited(address, config, timeout, segment_bytes).await
 }
 
 #[derive(Debug)]

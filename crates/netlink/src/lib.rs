@@ -1,5 +1,7 @@
-//! Synchronous netlink requests and raw TCP segments, shared by khavip and the pod network.
+//! Synchronous netlink requests, and raw frames and TCP segments, shared by khavip, the pod network and khad's probes.
 
 pub mod channel;
+pub mod frames;
 pub mod message;
+pub mod route;
 pub mod segment;

@@ -226,6 +226,9 @@ pub struct Backend {
     pub weight: u8,
     /// The backend is about to stop: it keeps its connections and gets no new ones.
     pub draining: bool,
+    /// It is draining because of a fault, and loses its connections too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub evicted: bool,
 }
 
 /// The balancer's limits on client connections.

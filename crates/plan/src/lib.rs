@@ -11,6 +11,7 @@ pub mod cluster;
 mod digest;
 pub mod effect;
 pub mod failover;
+pub mod health;
 mod host;
 mod leader;
 pub mod maintenance;

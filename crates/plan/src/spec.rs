@@ -9,3 +9,4 @@ pub mod kubeadm;
 pub(crate) mod oidc;
 pub mod overrides;
 pub mod spec_files;
+pub(crate) mod vip_preference;

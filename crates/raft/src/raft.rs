@@ -62,6 +62,8 @@ pub(crate) struct Inner {
     pub(crate) acknowledged: Acknowledged,
     /// One change of the group at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
+    /// Cloned for as long as the leader is to send no heartbeats.
+    silence: Arc<()>,
     /// The status publisher and the election and heartbeat tasks. Dropping the set aborts them.
     tasks: std::sync::Mutex<JoinSet<()>>,
     /// Resolves when the store is closed; taken by the shutdown that waits for it.
@@ -142,9 +144,11 @@ impl Raft {
             tasks.spawn(campaign(raft.clone(), holdoff, participation.subscribe()));
             let (publish, status) = watch::channel(Status::default());
             tasks.spawn(publish_status(raft.clone(), publish));
+            let silence = Arc::default();
             tasks.spawn(heartbeats::send(
                 raft.clone(),
                 Duration::from_millis(config.heartbeat_ms),
+                Arc::downgrade(&silence),
             ));
             let headroom = Headroom::new(&config.data_dir, config.reserve_bytes);
             Ok(Self {
@@ -159,6 +163,7 @@ impl Raft {
                     }),
                     status,
                     acknowledged,
+                    silence,
                     changing: tokio::sync::Mutex::new(()),
                     tasks: std::sync::Mutex::new(tasks),
                     closed: std::sync::Mutex::new(Some(closed)),
@@ -308,6 +313,16 @@ impl Raft {
             return Some(Duration::ZERO);
         }
         metrics.last_quorum_acked.map(|acked| acked.elapsed())
+    }
+
+    /// Sends no heartbeats until this member has lost the leadership, or at most for `limit`. Returns whether it has. Unlike a transfer,
+    /// this needs neither the disk nor a follower with every entry.
+    pub async fn fall_silent(&self, limit: Duration) -> bool {
+        let _silence = Arc::clone(&self.inner.silence);
+        matches!(
+            self.wait(limit, |status| !status.is_leader).await,
+            Ok(Some(_))
+        )
     }
 
     /// Whether this member started with a store that [`crate::set_aside`] emptied, and has not caught up yet. Its state machine then replays

@@ -160,6 +160,7 @@ pub(crate) async fn take<W: Write + Send + 'static>(
 ) -> Result<CreatedArchive<W>, AgentError> {
     let spec = managed_spec(CONTEXT, &member.cluster.state())?;
     require_control_plane(CONTEXT, &member.cluster)?;
+    let _load = member.cluster.own_load.begin();
     let (source, differs) = snapshot_source(member).await?;
     let (contents, mut warnings) = Contents::gather(CONTEXT, &member.cluster, &spec).await?;
     warnings.extend(differs);

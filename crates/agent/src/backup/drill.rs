@@ -55,6 +55,7 @@ pub(crate) async fn run(
     detail: &ProgressText,
 ) -> Result<DrillRecord, AgentError> {
     let _guard = member.backup.drill.lock().await;
+    let _load = member.cluster.own_load.begin();
     let (started_at_ms, began_ms) = (time::wall_ms(), time::boot_ms());
     let mut outcome = Err(AgentError::new(
         codes::NO_FULL_BACKUP,

@@ -109,6 +109,7 @@ pub(super) async fn start<'a>(
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Started<'a>, AgentError> {
     let _guard = member.backup.full.lock().await;
+    let _load = member.cluster.own_load.begin();
     lineage::update(&member.cluster).await;
     let work = Arc::new(WorkDir::new(&member.cluster.config)?);
     // The archive shares a disk with etcd, and may not compress at all.

@@ -313,7 +313,7 @@ async fn fetch_from(
     fetched::record(&cluster.config, &wanted.directory, staging.path(FETCHED))
         .await
         .map_err(|error| chain(&error))?;
-    let staging = Arc::new(staging);
+    let (staging, _load) = (Arc::new(staging), cluster.own_load.begin());
     for binary in manifest.programs.keys() {
         pull(&mut client, &staging, binary).await?;
         let (verifying, name) = (Arc::clone(&staging), binary.clone());

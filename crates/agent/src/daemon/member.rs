@@ -35,7 +35,7 @@ use crate::lifecycle::membership::require_member;
 use crate::lifecycle::{address, membership, post_removal};
 use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket};
 use crate::pki::renewal;
-use crate::reconcile::{endpoints, etcd_loop, own_files, recorder, rotation, vip_route};
+use crate::reconcile::{endpoints, etcd_loop, health, own_files, recorder, rotation, vip_route};
 use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover, workloads};
 use crate::service::access::Guarded;
 use crate::service::admin::AdminService;
@@ -353,7 +353,8 @@ fn start_loops(agent: &Arc<Agent>, member: &Arc<Member>, live: Arc<LiveCertifica
     own_files::spawn(agent, member);
     own_steps::spawn(agent, member);
     vip_route::spawn(agent, member);
-    placement_loop::spawn(agent, &member.cluster);
+    health::spawn(agent, member);
+    placement_loop::spawn(agent, member);
     crate::operation::reboot::spawn(agent, member);
     endpoints::spawn(agent, member);
     clients::spawn(agent, &member.cluster);
@@ -388,7 +389,7 @@ fn serve_agents(agent: &Arc<Agent>, member: &Arc<Member>, listener: TlsListener)
             for_hosts.clone(),
         ))
         .add_service(InterceptedService::new(
-            PeerServer::new(PeerService::new(Arc::clone(member))),
+            PeerServer::new(PeerService::new(Arc::clone(agent), Arc::clone(member))),
             for_hosts.clone(),
         ))
         .add_service(InterceptedService::new(

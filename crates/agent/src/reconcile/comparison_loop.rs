@@ -22,7 +22,8 @@ pub(super) async fn run(member: &Member) {
         let (state, now_ms) = (member.cluster.state(), time::boot_ms());
         let reports = member.cluster.reports().aged(now_ms);
         let suspicious = |found: &Comparison| !found.suspects().is_empty();
-        let mut needed = state.runs_etcd() && agreement::is_needed(&state, &reports);
+        let mut needed =
+            state.runs_etcd() && agreement::is_needed(&state, &reports, &member.health.current());
         // The leader that found the difference may have restarted since, so that only its alert is left.
         needed |= member.cluster.raft_view().leading
             && !state.restore_stops_api()

@@ -47,6 +47,8 @@ struct Outage {
     lease_deleted: bool,
     withdrawn: bool,
     suspect: bool,
+    /// It has been withdrawn before, so nothing is to be done until it has a lease again.
+    is_repeated: bool,
     /// The earliest time of the next attempt.
     next_ms: u64,
     done: bool,
@@ -68,19 +70,23 @@ async fn run(member: &Member) {
     let (mut spec, mut outages) = (CurrentSpec::default(), BTreeMap::<IpAddr, Outage>::new());
     loop {
         let state = member.cluster.state();
+        let (health, own_id) = (member.health.current(), member.cluster.record.host_id);
         let conditions = conditions(
             &state,
+            &health,
+            own_id,
             vip.borrow_and_update().fact.as_ref(),
             &silent.borrow_and_update(),
         );
         // A server that is lost while it is drained may have added itself again, so that is a new outage.
         outages.retain(|address, outage| match conditions.get(address) {
-            Some(Condition::Draining) => true,
+            Some(Condition::Draining | Condition::Impaired) => true,
             Some(Condition::Suspect) => outage.suspect,
             Some(Condition::Serving) | None => false,
         });
         let mut pending = false;
         let acts = state.runs_etcd()
+            && !health.impaired.contains(&own_id)
             && conditions.contains_key(&member.cluster.record.address)
             && conditions.values().any(|now| *now == Condition::Serving);
         if let Some(spec) = spec.of(&state).filter(|_| acts)
@@ -103,10 +109,22 @@ async fn run(member: &Member) {
                 port,
                 conditions: &conditions,
             };
+            for (address, outage) in &mut outages {
+                if outage.done && conditions[address] == Condition::Impaired {
+                    let since_ms = time::boot_ms();
+                    *outage = Outage {
+                        since_ms,
+                        next_ms: since_ms + RECHECK_MS / 2,
+                        is_repeated: true,
+                        ..Outage::default()
+                    };
+                }
+            }
             let open = outages.iter_mut().filter(|(_, outage)| !outage.done);
             pending = join_all(open.map(|(address, outage)| context.advance(*address, outage)))
                 .await
-                .contains(&true);
+                .contains(&true)
+                || conditions.values().any(|now| *now == Condition::Impaired);
         }
         tokio::select! {
             () = time::pause(RETRY_INTERVAL), if pending => {}
@@ -139,7 +157,7 @@ impl Context<'_> {
         outage.next_ms = time::boot_ms() + u64::try_from(limit.as_millis()).unwrap_or(0);
         let attempt = timeout(limit, self.withdraw(address, outage)).await;
         match attempt.unwrap_or_else(|_| Err("timed out".to_owned())) {
-            Ok(()) if outage.withdrawn => outage.done = true,
+            Ok(()) if outage.withdrawn || !outage.lease_deleted => outage.done = true,
             Ok(()) => {
                 tracing::info!(%address, "the API server is withdrawn from the kubernetes Service");
                 (outage.withdrawn, outage.next_ms) = (true, time::boot_ms() + RECHECK_MS);
@@ -185,6 +203,8 @@ impl Context<'_> {
             etcd.write(vec![deletion])
                 .await
                 .map_err(|error| chain(&error))?;
+        } else if outage.is_repeated && !outage.lease_deleted {
+            return Ok(());
         }
         outage.lease_deleted = true;
         let serving = self

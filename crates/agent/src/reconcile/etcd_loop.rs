@@ -89,9 +89,13 @@ impl Poller {
             let stalled = stalled.is_some_and(|since| time::boot_ms() - since >= STALLED_MS);
             member.views.etcd.send_modify(|view| {
                 view.health = health;
+                view.answered_ms = time::boot_ms();
                 view.stalled = pid.filter(|_| stalled);
             });
-            time::tick(POLL_INTERVAL).await;
+            tokio::select! {
+                () = time::tick(POLL_INTERVAL) => {}
+                () = member.wakeups.etcd.notified() => {}
+            }
         }
     }
 

@@ -61,7 +61,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
             Arc::clone(&member.cluster),
         )),
         observer: Observer::default(),
-        prober: Prober::spawn(&agent.tasks),
+        prober: Prober::spawn(&agent.tasks, &member.health),
         paths: paths(agent),
         spec: CurrentSpec::default(),
         jitter,

@@ -8,15 +8,18 @@ use std::time::Duration;
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
 use crate::state::current_spec::CurrentSpec;
+use crate::state::health::HealthView;
+use crate::state::member::Member;
 use crate::time;
 use crate::vip::transfer;
 
 /// Reports come once a second and at every change.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, cluster: &Arc<Cluster>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Member) {
     let placement = PlacementLoop {
-        cluster: Arc::clone(cluster),
+        cluster: Arc::clone(&member.cluster),
+        health: Arc::clone(&member.health),
         spec: CurrentSpec::default(),
         fitness: FitnessHistory::default(),
         term: None,
@@ -32,6 +35,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, cluster: &Arc<Cluster>) {
 
 struct PlacementLoop {
     cluster: Arc<Cluster>,
+    health: Arc<HealthView>,
     /// The active spec, parsed once per revision.
     spec: CurrentSpec,
     fitness: FitnessHistory,
@@ -73,6 +77,7 @@ impl PlacementLoop {
                 state,
                 reports: &reports,
                 fitness: &self.fitness,
+                health: &self.health.current(),
                 now_ms,
             })
         })

@@ -12,6 +12,7 @@ use khactl_model::facts::{ProbeFact, ProcessFact};
 use khactl_model::spec::{HealthScheme, ProbeAction, Probes, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Key};
 use khactl_plan::{ProbeKind, Probing};
+use khactl_sys::clock::monotonic;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 use super::etcd_peers;
+use crate::state::health::HealthView;
 use crate::tasks::Tasks;
 use crate::time;
 
@@ -67,7 +69,7 @@ struct Target {
 
 impl Prober {
     /// Starts the probe tasks, which are idle until [`Self::set_targets`] is called.
-    pub(crate) fn spawn(tasks: &Tasks) -> Self {
+    pub(crate) fn spawn(tasks: &Tasks, health: &Arc<HealthView>) -> Self {
         let changed = Arc::new(Notify::new());
         let names = [
             (ComponentName::Etcd, "probe etcd"),
@@ -83,8 +85,12 @@ impl Prober {
             .map(|(component, task)| {
                 let (target, target_rx) = watch::channel(None);
                 let found = Arc::default();
-                let probe_component =
-                    probe_component(target_rx, Arc::clone(&found), Arc::clone(&changed));
+                let probe_component = probe_component(
+                    target_rx,
+                    Arc::clone(&found),
+                    Arc::clone(&changed),
+                    Arc::clone(health),
+                );
                 let stopping = tasks.stopping();
                 tasks.spawn(task, async move {
                     tokio::select! {
@@ -185,14 +191,15 @@ fn trusted_ca(component: ComponentName, state: &ClusterState) -> String {
 /// cannot affect the result.
 type PreparedProbe = Result<RepeatedProbe, String>;
 
-/// A probe's result, along with the probe for reuse.
-type ProbeOutcome = (ProbeKind, Readiness, PreparedProbe);
+/// A probe's result and duration, along with the probe for reuse.
+type ProbeOutcome = (ProbeKind, Readiness, Duration, PreparedProbe);
 
 /// Probes one component whenever it has a process.
 async fn probe_component(
     mut target_rx: watch::Receiver<Option<Target>>,
     found: Arc<Mutex<Option<ProbeState>>>,
     changed: Arc<Notify>,
+    health: Arc<HealthView>,
 ) {
     loop {
         let target = target_rx.borrow_and_update().clone();
@@ -210,7 +217,7 @@ async fn probe_component(
             let same = same.filter(|found| found.fact.hung.is_none());
             same.is_some_and(|found| found.fact.ready || found.fact.failing)
         };
-        let probe_process = probe_process(&target, served, |fact| {
+        let probe_process = probe_process(&target, served, &health, |fact| {
             let updated = Some(ProbeState {
                 pid: target.pid,
                 fact,
@@ -231,7 +238,12 @@ async fn probe_component(
 
 /// Probes one process forever and calls `publish` after every result. `served` means that the process has been ready under previous
 /// probe settings.
-async fn probe_process(target: &Target, served: bool, publish: impl Fn(ProbeFact)) {
+async fn probe_process(
+    target: &Target,
+    served: bool,
+    health: &HealthView,
+    publish: impl Fn(ProbeFact),
+) {
     let mut probing = Probing::new(target.probes.clone(), target.started_at_ms, time::boot_ms());
     if served {
         probing.has_served();
@@ -255,13 +267,14 @@ async fn probe_process(target: &Target, served: bool, publish: impl Fn(ProbeFact
                 .unwrap_or_else(|| build_probe(target, &spec.action).map(RepeatedProbe::new));
             let timeout = Duration::from_millis(u64::from(spec.timeout_ms));
             in_flight.push(Box::pin(async move {
+                let began = monotonic();
                 let outcome = match &mut prepared {
                     Ok(probe) => probe.run(timeout).await,
                     Err(reason) => Readiness::NotReady {
                         reason: reason.clone(),
                     },
                 };
-                (kind, outcome, prepared)
+                (kind, outcome, monotonic().saturating_sub(began), prepared)
             }));
             probing.asked(kind, now_ms);
             continue;
@@ -270,7 +283,11 @@ async fn probe_process(target: &Target, served: bool, publish: impl Fn(ProbeFact
             Duration::from_millis(due_ms.saturating_sub(now_ms))
         });
         tokio::select! {
-            Some((kind, outcome, prepared)) = in_flight.next() => {
+            Some((kind, outcome, took, prepared)) = in_flight.next() => {
+                // A failed check drains the server anyway, and may be another host's fault.
+                if (target.component, kind) == (ComponentName::KubeApiserver, ProbeKind::Readiness) && outcome.is_ready() {
+                    health.measurements().api.succeed(took.as_micros(), time::boot_ms());
+                }
                 idle.insert(kind, prepared);
                 let outcome = match outcome {
                     Readiness::Ready => Ok(()),

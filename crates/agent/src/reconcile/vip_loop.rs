@@ -247,6 +247,7 @@ impl VipLoop {
             health_ca: self.health_ca.reload(&spec),
             confirmed,
             unready: self.member.unready.hosts(time::boot_ms()),
+            avoided: self.member.health.current().avoided(&state, host.id),
             ..Facts::default()
         };
         let paths = Arc::clone(&self.paths);

@@ -1,7 +1,10 @@
-//! Connects to a routed VIP that another host holds, because the holder cannot see whether the network delivers it.
+//! Connects to a VIP that another host holds, because the holder cannot see whether the network delivers it.
 
+use khactl_host::probe::Probe;
+use khactl_model::spec::{HealthScheme, ValidSpec};
 use khactl_model::state::Role;
 use khactl_plan::failover::reachability::{CONVERGENCE_MS, Failures, problem};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +16,7 @@ use crate::time;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const AFTER_FAILURE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn spawn(agent: &Agent, member: &Arc<Member>) {
     let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
@@ -27,24 +31,62 @@ pub(crate) fn spawn(agent: &Agent, member: &Arc<Member>) {
 async fn run(member: &Member) {
     let (mut current, mut failures) = (CurrentSpec::default(), Failures::default());
     let own = &member.cluster.record;
+    // The holder at which this host has last reached the VIP.
+    let mut reached_at = None;
     loop {
         let spec = current.of(&member.cluster.state());
-        let routed = spec.filter(|spec| spec.vip.is_routed());
-        let (mut problems, mut pause) = (Vec::new(), INTERVAL);
-        if let Some((spec, holder)) = routed.zip(other_holder(member)) {
-            let failed = unreachable_vips(&spec, own.address).await;
+        let spec = spec.filter(|spec| !spec.vip.addresses.is_empty());
+        let (mut problems, mut pause, mut failing) = (Vec::new(), INTERVAL, None);
+        if let Some((spec, (holder_id, holder))) = spec.zip(other_holder(member)) {
+            let began_ms = time::boot_ms();
+            let failed = if answers(&spec).await {
+                Vec::new()
+            } else {
+                unreachable_vips(&spec, own.address).await
+            };
             for address in failures.record(&failed, time::boot_ms()) {
                 problems.push(problem(&spec.vip, &own.host_name, &holder, address));
             }
-            if !failed.is_empty() {
+            if failed.is_empty() {
+                reached_at = Some(holder_id);
+            } else {
                 pause = AFTER_FAILURE;
+                // A VIP that this host has never reached there may be blocked wherever it is, and would only circulate.
+                failing = reached_at
+                    .filter(|id| *id == holder_id)
+                    .map(|id| (id, began_ms));
             }
         } else {
             failures = Failures::default();
         }
+        {
+            let known = &mut member.health.measurements().vip_failing;
+            *known = failing.map(|(id, since_ms)| {
+                known
+                    .filter(|(known, _)| *known == id)
+                    .unwrap_or((id, since_ms))
+            });
+        }
         member.views.unreachable_vips.send_replace(problems);
-        time::pause(pause).await;
+        time::tick(pause).await;
     }
+}
+
+/// Whether every VIP answers a request. A bare connection would do, but the API server would log each as a failed handshake.
+async fn answers(spec: &ValidSpec) -> bool {
+    let health = &spec.balancer.health;
+    for vip in &spec.vip.addresses {
+        let address = SocketAddr::new(vip.address(), spec.balancer.port);
+        let probe = match health.scheme {
+            HealthScheme::Http => Ok(Probe::http(address, &health.path)),
+            HealthScheme::Https => Probe::https_unverified(address, &health.path),
+        };
+        let Ok(probe) = probe else { return false };
+        if !probe.run(REQUEST_TIMEOUT).await.is_ready() {
+            return false;
+        }
+    }
+    true
 }
 
 /// One warning for each routed VIP that this host cannot reach. Waits for the routes only if a connection fails.
@@ -64,7 +106,7 @@ pub(crate) async fn join_warnings(member: &Member) -> Vec<String> {
         time::pause(AFTER_FAILURE).await;
         failed = unreachable_vips(&spec, own.address).await;
     }
-    let Some(holder) = other_holder(member) else {
+    let Some((_, holder)) = other_holder(member) else {
         return Vec::new();
     };
     failed
@@ -74,11 +116,12 @@ pub(crate) async fn join_warnings(member: &Member) -> Vec<String> {
         .collect()
 }
 
-/// The name of the holder, if it is another host. `None` on a witness, which needs no route to the VIP.
-fn other_holder(member: &Member) -> Option<String> {
+/// The ID and the name of the holder, if it is another host. `None` on a witness, which needs no route to the VIP.
+fn other_holder(member: &Member) -> Option<(u64, String)> {
     let state = member.cluster.state();
     let own = state.host_by_id(member.cluster.record.host_id)?;
     let holder_id = member.views.vip.borrow().fact.as_ref()?.holder?;
     let holder = state.host_by_id(holder_id)?;
-    (own.role == Role::ControlPlane && holder.id != own.id).then(|| holder.name.clone())
+    (own.role == Role::ControlPlane && holder.id != own.id)
+        .then(|| (holder.id, holder.name.clone()))
 }

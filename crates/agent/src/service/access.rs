@@ -42,6 +42,7 @@ fn required(call: &str) -> Option<Level> {
         | "Admin/Restart"
         | "Admin/TransferVip"
         | "Admin/TransferLeader"
+        | "Admin/MoveEtcdLeader"
         | "Admin/ListTokens"
         | "Admin/RevokeToken"
         | "Backups/Create"

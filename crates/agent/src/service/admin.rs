@@ -14,6 +14,7 @@ use super::{access, tokens};
 use crate::error::AgentError;
 use crate::lifecycle::{reset, shutdown};
 use crate::net;
+use crate::operation::transfer;
 use crate::operation::{ProgressSender, configure, init, join, leave, recover, remove, restart};
 use crate::operation::{manifests, upgrade};
 use crate::pki::kubeconfig;
@@ -23,7 +24,6 @@ use crate::state::features;
 use crate::state::member::Member;
 use crate::status::{cluster_status, logs, workloads};
 use crate::vip::client::VipClient;
-use crate::vip::transfer;
 
 /// Implements all user-facing gRPC services.
 #[derive(Debug)]
@@ -36,6 +36,27 @@ pub(super) type ProgressStream = Pin<Box<dyn Stream<Item = Result<v1::Progress, 
 impl AdminService {
     pub(crate) fn new(agent: Arc<Agent>) -> Self {
         Self { agent }
+    }
+
+    async fn transfer(
+        &self,
+        role: v1::TransferredRole,
+        request: Request<v1::TransferRequest>,
+    ) -> Result<Response<v1::TransferResponse>, Status> {
+        let (actor, member) = (self.actor(&request), self.member(transfer::context(role))?);
+        let (host, what) = (
+            request.into_inner().host,
+            match role {
+                v1::TransferredRole::Vip => "the VIP",
+                v1::TransferredRole::Agents => "the leadership",
+                v1::TransferredRole::Etcd => "etcd's leadership",
+            },
+        );
+        tracing::info!(actor, host, "a transfer of {what} was requested");
+        super::monitoring::record_transfer(&member.monitoring, actor, what, &host);
+        Ok(Response::new(
+            transfer::run(&self.agent, &member, role, &host).await?,
+        ))
     }
 
     pub(super) fn member(&self, context: &str) -> Result<Arc<Member>, AgentError> {
@@ -446,26 +467,21 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::TransferRequest>,
     ) -> Result<Response<v1::TransferResponse>, Status> {
-        let actor = self.actor(&request);
-        let member = self.member("transfer the VIP")?;
-        let host = request.into_inner().host;
-        tracing::info!(actor, host, "a VIP transfer was requested");
-        super::monitoring::record_transfer(&member.monitoring, actor, "the VIP", &host);
-        Ok(Response::new(transfer::vip(&member.cluster, &host).await?))
+        self.transfer(v1::TransferredRole::Vip, request).await
     }
 
     async fn transfer_leader(
         &self,
         request: Request<v1::TransferRequest>,
     ) -> Result<Response<v1::TransferResponse>, Status> {
-        let actor = self.actor(&request);
-        let member = self.member("transfer leadership")?;
-        let host = request.into_inner().host;
-        tracing::info!(actor, host, "a leadership transfer was requested");
-        super::monitoring::record_transfer(&member.monitoring, actor, "the leadership", &host);
-        Ok(Response::new(
-            transfer::leader(&member.cluster, &host).await?,
-        ))
+        self.transfer(v1::TransferredRole::Agents, request).await
+    }
+
+    async fn move_etcd_leader(
+        &self,
+        request: Request<v1::TransferRequest>,
+    ) -> Result<Response<v1::TransferResponse>, Status> {
+        self.transfer(v1::TransferredRole::Etcd, request).await
     }
 
     async fn read_config(

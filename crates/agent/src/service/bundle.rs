@@ -85,7 +85,7 @@ impl Bundle for BundleService {
             offset = request.offset,
             "sending a binary of the bundle"
         );
-        Ok(Response::new(Box::pin(chunks(file))))
+        Ok(Response::new(Box::pin(chunks(file, &self.cluster))))
     }
 }
 
@@ -109,7 +109,7 @@ pub(super) async fn pull_for_node(
 ) -> Result<NodeChunks, Status> {
     let (wanted, text) = find_for_node(member, &request.digest).await?;
     let file = open_listed(&wanted, &text, &request).await?;
-    Ok(Box::pin(chunks(file)))
+    Ok(Box::pin(chunks(file, &member.cluster)))
 }
 
 async fn find_for_node(
@@ -151,22 +151,28 @@ async fn open(path: &Path, offset: u64) -> std::io::Result<File> {
     Ok(file)
 }
 
-fn chunks(file: File) -> impl Stream<Item = Result<v1::ProgramChunk, Status>> + Send {
-    futures::stream::unfold(Some(file), |file| async move {
-        let mut file = file?;
-        let mut buffer = vec![0; CHUNK];
-        match file.read(&mut buffer).await {
-            Ok(0) => None,
-            Ok(count) => {
-                buffer.truncate(count);
-                let chunk = v1::ProgramChunk {
-                    data: buffer.into(),
-                };
-                Some((Ok(chunk), Some(file)))
+fn chunks(
+    file: File,
+    cluster: &Cluster,
+) -> impl Stream<Item = Result<v1::ProgramChunk, Status>> + Send + use<> {
+    futures::stream::unfold(
+        Some((file, cluster.own_load.begin())),
+        |sending| async move {
+            let (mut file, load) = sending?;
+            let mut buffer = vec![0; CHUNK];
+            match file.read(&mut buffer).await {
+                Ok(0) => None,
+                Ok(count) => {
+                    buffer.truncate(count);
+                    let chunk = v1::ProgramChunk {
+                        data: buffer.into(),
+                    };
+                    Some((Ok(chunk), Some((file, load))))
+                }
+                Err(error) => Some((Err(unavailable(chain(&error)).into()), None)),
             }
-            Err(error) => Some((Err(unavailable(chain(&error)).into()), None)),
-        }
-    })
+        },
+    )
 }
 
 fn unavailable(cause: impl std::fmt::Display) -> AgentError {

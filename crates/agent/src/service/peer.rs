@@ -20,6 +20,8 @@ use crate::operation::{maintenance, remove, restart};
 use crate::pki::issue;
 use crate::preflight;
 use crate::preflight::{argument_files, rollout, vip_change};
+use crate::reconcile::health::step_down;
+use crate::state::agent::Agent;
 use crate::state::cluster::raft_error;
 use crate::state::features;
 use crate::state::member::Member;
@@ -30,14 +32,19 @@ use crate::vip::transfer;
 
 #[derive(Debug)]
 pub(crate) struct PeerService {
+    agent: Arc<Agent>,
     member: Arc<Member>,
     khavip: VipClient,
 }
 
 impl PeerService {
-    pub(crate) fn new(member: Arc<Member>) -> Self {
+    pub(crate) fn new(agent: Arc<Agent>, member: Arc<Member>) -> Self {
         let khavip = VipClient::new(&member.cluster.config.vip_socket());
-        Self { member, khavip }
+        Self {
+            agent,
+            member,
+            khavip,
+        }
     }
 
     /// Authenticates the caller by its certificate, and returns its host name.
@@ -454,6 +461,57 @@ impl Peer for PeerService {
         tracing::info!(caller, successor_id, "a VIP transfer was requested");
         let held = transfer::own_hand_over(&self.member.cluster.config, successor_id).await?;
         Ok(Response::new(v1::HandOverVipResponse { held }))
+    }
+
+    async fn probe(
+        &self,
+        request: Request<v1::ProbeMessage>,
+    ) -> Result<Response<v1::ProbeMessage>, Status> {
+        let caller = self.caller(&request)?;
+        let (cluster, health, now_ms) =
+            (&self.member.cluster, &self.member.health, time::boot_ms());
+        let caller_id = cluster.state().hosts.get(&caller).map_or(0, |host| host.id);
+        let v1::ProbeMessage { observed, padding } = request.into_inner();
+        let answer = health.for_peer(caller_id, now_ms);
+        health.learn(observed, cluster.record.host_id, now_ms);
+        Ok(Response::new(v1::ProbeMessage {
+            observed: answer,
+            padding,
+        }))
+    }
+
+    async fn relay_transfer(
+        &self,
+        request: Request<v1::RelayTransferRequest>,
+    ) -> Result<Response<v1::TransferResponse>, Status> {
+        let caller = self.caller(&request)?;
+        let v1::RelayTransferRequest { role, host } = request.into_inner();
+        let role = role
+            .try_into()
+            .map_err(|_| Status::unimplemented("unknown role"))?;
+        tracing::info!(
+            caller,
+            ?role,
+            host,
+            "a transfer was requested in another host's place"
+        );
+        let moved =
+            crate::operation::transfer::here(&self.agent, &self.member, role, &host).await?;
+        Ok(Response::new(moved))
+    }
+
+    async fn step_down_etcd(
+        &self,
+        request: Request<v1::StepDownEtcdRequest>,
+    ) -> Result<Response<v1::StepDownEtcdResponse>, Status> {
+        self.caller(&request)?;
+        let state = self.member.cluster.state();
+        let successor = state.host_by_id(request.get_ref().successor_id);
+        let successor =
+            successor.ok_or_else(|| Status::not_found("the successor is not known here"))?;
+        let stepped = step_down::etcd(&self.agent, &self.member, successor).await;
+        stepped.map_err(Status::failed_precondition)?;
+        Ok(Response::new(v1::StepDownEtcdResponse {}))
     }
 
     async fn transfer_leader(

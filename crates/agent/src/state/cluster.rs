@@ -18,6 +18,7 @@ use crate::error::AgentError;
 use crate::net::Peers;
 use crate::state::addresses::Announced;
 use crate::state::features;
+use crate::state::health::OwnLoad;
 use crate::state::machine::ClusterMachine;
 use crate::state::member_record::MemberRecord;
 use crate::state::reports::Reports;
@@ -56,6 +57,7 @@ pub struct Cluster {
     pub removing: tokio::sync::Mutex<()>,
     /// When the cluster was restored on a clean host, according to this agent's certificate; 0 if never.
     pub restored_at_ms: i64,
+    pub own_load: OwnLoad,
 }
 
 impl Cluster {
@@ -81,6 +83,7 @@ impl Cluster {
             confirmed: AtomicBool::new(false),
             removing: tokio::sync::Mutex::default(),
             restored_at_ms,
+            own_load: OwnLoad::default(),
         }
     }
 

@@ -4,6 +4,8 @@ use khactl_errors::codes;
 use khactl_host::etcd::EtcdClient;
 use khactl_host::tls::{Alpn, TlsMaterial};
 use khactl_model::state::{ClusterState, EtcdStage, Host};
+use rustls::ClientConfig;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::Config;
@@ -46,6 +48,19 @@ pub(crate) fn connect_within(
     context: &str,
     timeout: Duration,
 ) -> Result<EtcdClient, AgentError> {
+    let tls = tls(config, context, Alpn::H2)?;
+    EtcdClient::new(endpoints, &tls, timeout).map_err(|error| host_error(context, &error))
+}
+
+/// The TLS settings for etcd, with this host's present certificate.
+///
+/// # Errors
+/// As [`connect`].
+pub(crate) fn tls(
+    config: &Config,
+    context: &str,
+    alpn: Alpn,
+) -> Result<Arc<ClientConfig>, AgentError> {
     let read = |file: &str| {
         let path = config.data(&format!("pki/khad/{file}"));
         std::fs::read_to_string(&path).map_err(|error| {
@@ -62,8 +77,7 @@ pub(crate) fn connect_within(
         ca_pem: read("etcd-ca.crt")?.into(),
         identity: Some((pair.certificate.into(), pair.key.as_bytes().into())),
     };
-    let tls = material
-        .client_config("querying etcd", Alpn::H2)
-        .map_err(|error| host_error(context, &error))?;
-    EtcdClient::new(endpoints, &tls, timeout).map_err(|error| host_error(context, &error))
+    material
+        .client_config("querying etcd", alpn)
+        .map_err(|error| host_error(context, &error))
 }

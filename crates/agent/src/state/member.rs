@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::state::backup::BackupView;
 use crate::state::cluster::Cluster;
 use crate::state::fences::Fences;
+use crate::state::health::HealthView;
 use crate::state::identities::Identities;
 use crate::state::monitoring::Monitoring;
 use crate::state::removal::MembershipStatus;
@@ -27,6 +28,8 @@ pub struct Member {
     pub fences: Fences,
     /// The hosts whose API server fails its readiness probe, according to the leader.
     pub unready: Unready,
+    /// The measurements of half-broken hosts and links, and their assessment.
+    pub health: Arc<HealthView>,
     /// The Lease holder identities of the local processes.
     pub identities: Identities,
     /// The Kubernetes API client, and the latest observations made with it.
@@ -49,6 +52,7 @@ impl Member {
             wakeups: Wakeups::default(),
             fences: Fences::default(),
             unready: Unready::default(),
+            health: Arc::default(),
             identities: Identities::default(),
             workloads: Workloads::default(),
             membership: MembershipStatus::default(),

@@ -20,7 +20,7 @@ pub struct Views {
     pub etcd: watch::Sender<EtcdView>,
     /// The VIP loop's latest observation.
     pub vip: watch::Sender<VipView>,
-    /// The routed VIPs that this host cannot reach.
+    /// The VIPs that this host cannot reach.
     pub unreachable_vips: watch::Sender<Vec<Problem>>,
     /// The IDs of the hosts from which khavip has received nothing for most of a second.
     pub silent_hosts: watch::Sender<BTreeSet<u64>>,
@@ -93,6 +93,8 @@ pub struct VipView {
 pub struct EtcdView {
     /// The member's status; `None`: it does not answer.
     pub health: Option<EtcdHealth>,
+    /// When `health` was read, in milliseconds of CLOCK_BOOTTIME.
+    pub answered_ms: u64,
     /// The process that has not answered reads from its own database for ten minutes.
     pub stalled: Option<u32>,
     /// The result of this host's last defragmentation.

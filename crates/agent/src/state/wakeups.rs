@@ -8,6 +8,8 @@ pub struct Wakeups {
     pub host: Notify,
     /// Wakes the VIP loop.
     pub vip: Notify,
+    /// Wakes the etcd loop.
+    pub etcd: Notify,
     /// Wakes the leader loop.
     pub leader: Notify,
 }

@@ -6,7 +6,7 @@ use khactl_backup::Signer;
 use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::state::Key;
-use khactl_model::status::{BackupStatus, ClusterStatus};
+use khactl_model::status::{BackupStatus, ClusterStatus, Problem};
 use khactl_pki::ServiceAccountKeys;
 use khactl_plan::monitoring::downtime;
 use khactl_plan::monitoring::nodes::Coverage;
@@ -53,9 +53,11 @@ pub(crate) fn with_coverage(member: &Member) -> (ClusterStatus, Coverage) {
     {
         leader_view.operations.insert(id, task);
     }
+    let health = member.health.current();
     let mut status = overview(&View {
         state: &state,
         raft: &raft,
+        health: &health,
         reports: &reports,
         stuck: &stuck,
         vip,
@@ -67,6 +69,7 @@ pub(crate) fn with_coverage(member: &Member) -> (ClusterStatus, Coverage) {
     });
     if let Some(spec) = &spec {
         workloads::complete(&mut status, member, spec);
+        khactl_plan::health::describe(&mut status, &health, &state, spec);
         let version = spec
             .control_plane
             .kubernetes_version
@@ -172,7 +175,29 @@ pub(crate) async fn json_of_cluster(member: &Member) -> Result<String, AgentErro
 /// This host's view, as it is sent. A new leader does not show healthy hosts as silent.
 pub(crate) async fn local_json(member: &Member) -> Result<String, AgentError> {
     await_first_reports(member).await;
-    to_json(&local(member))
+    to_json(&local_instead(member))
+}
+
+/// This host's view in place of the leader's. It says so, because the absence of problems in it proves nothing.
+fn local_instead(member: &Member) -> ClusterStatus {
+    let mut status = local(member);
+    if let Some(leader) = status
+        .leader
+        .as_ref()
+        .filter(|leader| **leader != status.seen_by)
+    {
+        status.problems.push(Problem {
+            code: codes::STATUS_PARTIAL.to_owned(),
+            host: status.seen_by.clone(),
+            subject: String::new(),
+            text: format!(
+                "the leader {leader} does not answer, so this status lacks the other hosts' reports"
+            ),
+            advice: "run `khactl status` on another host; `khactl network` shows the links"
+                .to_owned(),
+        });
+    }
+    status
 }
 
 /// # Errors

@@ -10,6 +10,7 @@ use khactl_model::status::{
     CertificateStatus, ClusterStatus, ComponentStatus, EtcdStatus, HostStatus, OperationStatus,
     Problem, VipStatus,
 };
+use khactl_plan::health::Health;
 use std::collections::BTreeMap;
 
 use crate::state::views::RaftView;
@@ -22,6 +23,7 @@ pub(crate) const SILENT_MS: u64 = 4_000;
 pub(crate) struct View<'a> {
     pub state: &'a ClusterState,
     pub raft: &'a RaftView,
+    pub health: &'a Health,
     /// Reports with their age in milliseconds. A follower has only its own.
     pub reports: &'a BTreeMap<u64, (HostReport, u64)>,
     /// The followers whose replication is stuck, with the number of entries that each lacks.
@@ -61,17 +63,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         }
         let degraded = status.state == "degraded";
         if status.state == "silent" && view.raft.leading {
-            problems.push(Problem {
-                code: codes::AGENT_NOT_REPORTING.into(),
-                host: host.name.clone(),
-                subject: String::new(),
-                text: "its agent is not reporting".into(),
-                advice: format!(
-                    "check that {} is up and can reach the leader on port 9443, and run `systemctl status khad` there. If \
-                     it is permanently lost, run `khactl remove {}`",
-                    host.address, host.name
-                ),
-            });
+            problems.push(not_reporting(host, view.health.is_heard(host.id)));
         }
         hosts.push(status);
         let Some(report) = fresh else { continue };
@@ -177,6 +169,28 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
     };
     status.advisories = khactl_plan::spec::features::advisories(&status);
     status
+}
+
+/// A host that any member still hears from is not lost, so its removal is not suggested.
+fn not_reporting(host: &Host, is_heard: bool) -> Problem {
+    let Host { name, address, .. } = host;
+    Problem {
+        code: codes::AGENT_NOT_REPORTING.into(),
+        host: name.clone(),
+        subject: String::new(),
+        text: "its agent is not reporting".into(),
+        advice: if is_heard {
+            format!(
+                "{name} is up: members still hear from it. Run `systemctl status khad` there, and check that {address} can \
+                 reach the leader on port 9443; `khactl network` shows the links"
+            )
+        } else {
+            format!(
+                "check that {address} is up and can reach the leader on port 9443, and run `systemctl status khad` there. If \
+                 it is permanently lost, run `khactl remove {name}`"
+            )
+        },
+    }
 }
 
 pub(crate) fn no_leader() -> Problem {
@@ -403,6 +417,7 @@ mod tests {
         overview(&View {
             state: &state,
             raft: &raft,
+            health: Health::none(),
             reports: &BTreeMap::from([(1, (report, age_ms))]),
             stuck: &BTreeMap::new(),
             operations: &BTreeMap::new(),

@@ -301,6 +301,7 @@ pub(crate) fn request(
                     address: backend.address.to_string(),
                     weight: backend.weight.into(),
                     draining: backend.draining,
+                    evicted: backend.evicted,
                 })
                 .collect(),
             proxy_protocol: config.proxy_protocol,

@@ -17,8 +17,8 @@ use crate::state::cluster::{Cluster, raft_error};
 use crate::time;
 use crate::vip::client::VipClient;
 
-const VIP: &str = "transfer the VIP";
-const LEADER: &str = "transfer leadership";
+pub(crate) const VIP: &str = "transfer the VIP";
+pub(crate) const LEADER: &str = "transfer leadership";
 
 /// The timeout for querying another host's khavip status.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -147,7 +147,11 @@ pub(crate) async fn own_view(config: &Config) -> Option<VipFact> {
     VipClient::new(&config.vip_socket()).status().await
 }
 
-fn target(state: &ClusterState, host_name: &str, context: &str) -> Result<Host, AgentError> {
+pub(crate) fn target(
+    state: &ClusterState,
+    host_name: &str,
+    context: &str,
+) -> Result<Host, AgentError> {
     state.hosts.get(host_name).cloned().ok_or_else(|| {
         AgentError::new(
             codes::HOST_NOT_FOUND,

@@ -279,6 +279,7 @@ impl World {
             state: &self.state,
             reports: &reports,
             raft: &self.raft,
+            health: khactl_plan::health::Health::none(),
             leader_id: self.leader_id,
             etcd_members: None,
             etcd_hashes: None,

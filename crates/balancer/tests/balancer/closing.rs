@@ -31,6 +31,7 @@ impl Fixture {
                 weight: 1,
                 local: false,
                 draining: false,
+                evicted: false,
             }],
         );
         // An invalid path disables checks, so every connection is a client's.

@@ -116,6 +116,7 @@ fn at(address: SocketAddr, host: &str) -> BackendConfig {
         weight: 1,
         local: false,
         draining: false,
+        evicted: false,
     }
 }
 

@@ -310,6 +310,7 @@ async fn no_more_clients_are_served_at_once_than_there_are_descriptors_for() {
         weight: 1,
         local: false,
         draining: false,
+        evicted: false,
     };
     let (balancer, _owner) = run_within(260, config(port, vec![backend]));
     until(&balancer, |status| status.connections_max == 2).await;
@@ -333,6 +334,7 @@ async fn the_proxy_header_precedes_client_data_and_checks() {
         weight: 1,
         local: false,
         draining: false,
+        evicted: false,
     };
     let mut settings = config(port, vec![backend]);
     settings.proxy_protocol = true;

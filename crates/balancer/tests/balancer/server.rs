@@ -73,6 +73,7 @@ impl Server {
             weight: 1,
             local: false,
             draining: false,
+            evicted: false,
         }
     }
 

@@ -241,5 +241,8 @@ sections! {
         ETCD_MOVE_FAILED = "KHA2215",
             "etcd has no leader that can be reached, or the target did not become its leader in time.",
             "Check etcd's members with `khactl status` and the links with `khactl network`, then retry.";
+        LEADER_TARGET_IMPAIRED = "KHA2216",
+            "The target is impaired or poorly connected, and would give the leadership up again.",
+            "Choose another host. If the measurement is wrong, set `spec.failover.impairedHosts: report`.";
     }
 }

@@ -35,8 +35,9 @@ sections! {
              them.",
             "Check that it is running, and repeat the health check: `curl -k https://10.77.0.11:6443/readyz`.";
         VIP_UNREACHABLE = "KHA3109",
-            "A control-plane host has been unable to connect to the routed VIP for ten seconds, although another host holds it.",
-            "Check [the holder's routing daemon](routed.md#troubleshooting) or `vip.onAcquire`, the routers and the firewalls.";
+            "A control-plane host has been unable to connect to the VIP, although another host holds it.",
+            "Check the holder's firewall. For a routed VIP, also check [its routing daemon](routed.md#troubleshooting) or \
+             `vip.onAcquire`, and the routers.";
         HOST_IMPAIRED = "KHA3110",
             "A host's network, disk, CPU or API server is much slower than those of the other hosts, loses packets or is stuck. The \
              host keeps its votes and its data.",

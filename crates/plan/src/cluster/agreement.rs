@@ -16,6 +16,7 @@ use crate::cluster::cx::{ClusterCx, REPORT_FRESH_MS};
 use crate::cluster::step::Step;
 use crate::cluster::{alarms, etcd_members, witness};
 use crate::effect::Effect;
+use crate::health::Health;
 
 pub use crate::cluster::comparison::{
     Comparison, NO_MAJORITY_ADVICE, comparable, generations, voters,
@@ -64,7 +65,11 @@ pub fn repair_needs_members(
 }
 
 /// Whether one of the leader's next decisions depends on a comparison, or another host has found a difference.
-pub fn is_needed(state: &ClusterState, reports: &BTreeMap<u64, (HostReport, u64)>) -> bool {
+pub fn is_needed(
+    state: &ClusterState,
+    reports: &BTreeMap<u64, (HostReport, u64)>,
+    health: &Health,
+) -> bool {
     let joins = |host: &Host| {
         let report = reports.get(&host.id);
         host.etcd.stage == EtcdStage::Absent
@@ -76,7 +81,7 @@ pub fn is_needed(state: &ClusterState, reports: &BTreeMap<u64, (HostReport, u64)
         && !state.restore_stops_api()
         && (state.staying().any(joins)
             || reports.values().any(differs)
-            || witness::successors(state, reports).is_some()
+            || witness::successors(state, reports, health).is_some()
             || repair_needs_members(state, reports)
             || !startup_hashes(state, reports).is_empty())
 }

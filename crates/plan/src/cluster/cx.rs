@@ -9,6 +9,7 @@ use khactl_model::state::{ClusterState, Host};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::comparison::Comparison;
+use crate::health::Health;
 
 /// An older report is stale. Hosts report about once a second, and `status` shows a host as silent after the same time.
 pub const REPORT_FRESH_MS: u64 = 4_000;
@@ -30,6 +31,8 @@ pub struct ClusterCx<'a> {
     /// The node agents' reports, and the Node objects.
     pub nodes: &'a NodeFacts,
     pub raft: &'a RaftFacts,
+    /// The leader's own assessment of the hosts and their links.
+    pub health: &'a Health,
     /// This host.
     pub leader_id: u64,
     /// etcd's own list, read linearizably; `None`: it did not answer.

@@ -1,6 +1,7 @@
 //! Moves etcd's leadership from a witness to a control-plane host, because every request travels to the leader.
 //!
-//! The witness keeps the same election timeout as the others: it has to lead when it alone has the newest writes.
+//! The witness keeps the same election timeout as the others: it has to lead when it alone has the newest writes. It also keeps
+//! leading while it alone reaches all control-plane hosts.
 
 use khactl_model::command::OperationKind::{Defrag, Recover, Repair, Restore};
 use khactl_model::facts::HostReport;
@@ -11,6 +12,7 @@ use crate::cluster::comparison::{Comparison, voters};
 use crate::cluster::cx::{ClusterCx, REPORT_FRESH_MS};
 use crate::cluster::step::Step;
 use crate::effect::Effect;
+use crate::health::{Health, Traffic};
 
 /// Members are polled at different moments, so their indexes differ under load. etcd sends the rest before it transfers.
 const ENTRIES_BEHIND_MAX: u64 = 1_000;
@@ -21,6 +23,7 @@ const COMPARISON_AGE_MS_MAX: u64 = 2_000;
 pub(crate) fn successors<'a>(
     state: &'a ClusterState,
     reports: &BTreeMap<u64, (HostReport, u64)>,
+    assessed: &Health,
 ) -> Option<(&'a Host, Vec<&'a Host>)> {
     // These replace a member's data, or may have moved the leadership to the witness on purpose.
     let mut running = state.running_operations();
@@ -46,7 +49,10 @@ pub(crate) fn successors<'a>(
             let caught_up = health.has_leader
                 && health.term == leading.term
                 && leading.index.saturating_sub(health.index) <= ENTRIES_BEHIND_MAX;
-            host.role == Role::ControlPlane && in_service && caught_up
+            host.role == Role::ControlPlane
+                && in_service
+                && caught_up
+                && assessed.leads_as_well(state, Traffic::Etcd, host.id, leader.id)
         })
         .map(|(host, ..)| host)
         .collect();
@@ -54,7 +60,7 @@ pub(crate) fn successors<'a>(
 }
 
 pub(crate) fn move_leader(cx: &ClusterCx<'_>) -> Step {
-    let Some((witness, hosts)) = successors(cx.state, cx.reports) else {
+    let Some((witness, hosts)) = successors(cx.state, cx.reports, cx.health) else {
         return Step::Passed;
     };
     // A corrupt leader would send its database to any follower that falls behind.

@@ -1,7 +1,8 @@
 //! Which API servers to withdraw from the `kubernetes` Service (docs/client-failover.md).
 //!
 //! The API servers build its endpoints from leases in etcd, each of which its owner renews every 10 s. khactl withdraws a server once
-//! per outage, by deleting its lease first. One that is in fact alive adds itself again, and is then left alone.
+//! per outage, by deleting its lease first. One that is in fact alive adds itself again, and is then left alone, unless
+//! its host is impaired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,6 +10,8 @@ use std::net::IpAddr;
 use khactl_model::facts::VipFact;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
+
+use crate::health::Health;
 
 /// Why an API server may have to be withdrawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +22,8 @@ pub enum Condition {
     Draining,
     /// Its host is silent or it fails its health checks. It is withdrawn only if it accepts no connection either.
     Suspect,
+    /// Its host is impaired. It is withdrawn whenever it has added itself again.
+    Impaired,
 }
 
 /// The key prefix of the API servers' leases; `None` if they do not keep the endpoints that way in khactl's etcd.
@@ -37,16 +42,22 @@ pub fn lease_prefix(spec: &ValidSpec) -> Option<String> {
 /// The condition of every API server, according to this host's khavip. `silent` are the IDs of the hosts that it gets no messages from.
 pub fn conditions(
     state: &ClusterState,
+    health: &Health,
+    own_id: u64,
     vip: Option<&VipFact>,
     silent: &BTreeSet<u64>,
 ) -> BTreeMap<IpAddr, Condition> {
+    // A bad link from this host says nothing about the way from the Pods.
+    let avoided = health.avoided(state, own_id);
     let condition = |host: &Host| {
         let healthy = vip.is_some_and(|vip| vip.backends.contains(&(host.name.clone(), true)));
         // khavip also drains a host that is shutting down or fails its readiness probe.
         let draining = host.removal.is_some()
             || state.is_drained(host.id)
-            || vip.is_some_and(|vip| vip.draining.contains(&host.name));
+            || (vip.is_some_and(|vip| vip.draining.contains(&host.name))
+                && !avoided.contains_key(&host.id));
         match () {
+            () if health.acts && health.impaired.contains(&host.id) => Condition::Impaired,
             () if silent.contains(&host.id) => Condition::Suspect,
             () if draining => Condition::Draining,
             () if healthy => Condition::Serving,

@@ -18,6 +18,9 @@ use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
 use std::collections::BTreeMap;
 
+use crate::health::Health;
+use crate::spec::vip_preference::preference;
+
 /// Allows for two lost reports. A host with an older report is not a candidate.
 const REPORT_AGE_MS_MAX: u64 = 2_500;
 /// How long a preferred host has been fit before it takes the VIP back. A control plane that has just started is busy.
@@ -62,6 +65,7 @@ pub struct PlacementCx<'a> {
     pub reports: &'a BTreeMap<u64, (HostReport, u64)>,
     /// Updated with the same reports.
     pub fitness: &'a FitnessHistory,
+    pub health: &'a Health,
     /// Milliseconds of CLOCK_BOOTTIME.
     pub now_ms: u64,
 }
@@ -160,8 +164,11 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
         .filter(|host| host.id != holder.id && host.role == Role::ControlPlane)
         .filter(|host| host.removal.is_none())
         .collect();
+    // The holder itself hands over to a host that is in better shape. One in worse shape would hand the VIP back.
+    let is_worse = |host: &Host| !cx.health.holds_as_well(cx.state, host.id, holder.id);
     others.sort_by_key(|host| {
         (
+            is_worse(host),
             cx.state.gives_up_roles(host.id),
             preference(cx.spec, host),
             host.id,
@@ -195,12 +202,16 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
     if !in_service(holder) {
         return Some(Move {
             from: holder.id,
-            to: after(SUCCESSOR_FIT_MS, &in_service)?.id,
+            to: after(SUCCESSOR_FIT_MS, &|host| {
+                in_service(host) && !is_worse(host)
+            })?
+            .id,
             why: format!("{} is in maintenance or about to reboot", holder.name),
         });
     }
     let own = preference(cx.spec, holder);
-    let preferred = |host: &Host| in_service(host) && preference(cx.spec, host) < own;
+    let preferred =
+        |host: &Host| in_service(host) && !is_worse(host) && preference(cx.spec, host) < own;
     let to = if cx.spec.vip.failback {
         after(FAILBACK_MS, &preferred)?
     } else {
@@ -235,16 +246,4 @@ fn holder<'a>(cx: &PlacementCx<'a>) -> Option<&'a Host> {
 fn fresh_vip_report(reports: &BTreeMap<u64, (HostReport, u64)>, id: u64) -> Option<&VipFact> {
     let (report, age_ms) = reports.get(&id)?;
     report.vip.as_ref().filter(|_| *age_ms <= REPORT_AGE_MS_MAX)
-}
-
-/// The host's index in `spec.vip.preference`. Unlisted hosts rank last.
-pub(crate) fn preference(spec: &ValidSpec, host: &Host) -> u8 {
-    let place = spec
-        .vip
-        .preference
-        .iter()
-        .position(|name| *name == host.name);
-    place.map_or(u8::MAX, |place| {
-        u8::try_from(place).map_or(u8::MAX - 1, |place| place.min(u8::MAX - 1))
-    })
 }

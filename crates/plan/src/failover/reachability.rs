@@ -1,4 +1,4 @@
-//! When a host reports that it cannot reach a routed VIP. The VIP stays where it is, because the fault may be on either side.
+//! When a host reports that it cannot reach the VIP. That alone moves nothing, because the fault may be on either side.
 
 use khactl_errors::codes;
 use khactl_model::spec::VipSpec;
@@ -25,6 +25,11 @@ impl Failures {
 }
 
 fn checks(vip: &VipSpec, holder: &str) -> String {
+    if !vip.is_routed() {
+        return format!(
+            "check that no firewall on {holder} or in between blocks the address or the port"
+        );
+    }
     let delivery = if vip.on_acquire.is_some() {
         format!("vip.onAcquire has moved the address (`khactl logs khavip --host {holder}`)")
     } else {

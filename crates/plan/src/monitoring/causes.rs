@@ -6,6 +6,8 @@ use khactl_model::status::Problem;
 /// A problem in one layer can cause problems in the later ones.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Layer {
+    /// A half-broken host or link can cause any other problem.
+    Impairment,
     Agent,
     Quorum,
     /// Disks, networks, certificates, etcd's data, and every code without another layer.
@@ -27,6 +29,7 @@ enum Layer {
 
 fn layer(problem: &Problem) -> Layer {
     match problem.code.as_str() {
+        codes::HOST_IMPAIRED | codes::LINK_IMPAIRED => Layer::Impairment,
         codes::AGENT_NOT_REPORTING
         | codes::HOST_REMOVED
         | codes::STORE_DAMAGED

@@ -11,7 +11,7 @@ use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
 use super::conflicts::{Wanted, conflicts};
-use super::health::relies_on_maintenance;
+use super::health::relies_on_unreliable;
 use super::rolling::{self, LOST_MS, Policy, Reaction, Rolling};
 use super::{RestartVerdict, Run, StepDef, TURN, Table, advance, unless_stalled};
 use crate::cluster::agreement;
@@ -77,7 +77,7 @@ fn blocker(cx: &ClusterCx<'_>, own: Option<OperationKind>) -> Option<String> {
         .or_else(|| {
             alarms::voters(cx)
                 .into_iter()
-                .find_map(|host| relies_on_maintenance(cx, host))
+                .find_map(|host| relies_on_unreliable(cx, host))
                 .filter(|_| !alarms::has_alarm(cx, NOSPACE))
         })
 }

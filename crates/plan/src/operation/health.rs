@@ -98,8 +98,12 @@ pub(super) fn can_spare_api_server(cx: &ClusterCx<'_>, host: &Host) -> bool {
         && health.is_some_and(|health| health.alarms.is_empty())
 }
 
-/// Why the quorum cannot spare `host`, given that a member in maintenance may be powered off at any time.
-pub(super) fn relies_on_maintenance(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
+/// Why the quorum cannot spare `host`, given that a member in maintenance may be powered off at any time, and that an impaired one
+/// would slow or stop every write.
+pub(super) fn relies_on_unreliable(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
+    if let Some(cause) = cx.health.blocks_stop(cx.state, host.id) {
+        return Some(cause);
+    }
     let mut others = cx.hosts();
     others.retain(|other| other.id != host.id);
     let is_marked = |other: &Host| cx.state.nodes.maintenance.contains_key(&other.name);
@@ -145,7 +149,7 @@ pub(super) fn check_host_restart(
             ));
         }
         if let Some(cause) =
-            relies_on_maintenance(cx, host).filter(|_| is_ready(cx, host, component))
+            relies_on_unreliable(cx, host).filter(|_| is_ready(cx, host, component))
         {
             return RestartVerdict::Unsafe(cause);
         }

@@ -8,7 +8,7 @@ use khactl_model::state::{DRAIN, EtcdStage, Host, NodeTurn, Operation};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::conflicts::{self, Wanted};
-use super::health::{RestartVerdict, check_host_restart, relies_on_maintenance, unready};
+use super::health::{RestartVerdict, check_host_restart, relies_on_unreliable, unready};
 use super::node_turns::{self, turn_of};
 use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction, Rolling};
 use super::{Run, StepDef, Table, advance, roles};
@@ -233,7 +233,7 @@ fn hidden_risk(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
     {
         return Some("etcd is being restored, or a member has yet to join it".to_owned());
     }
-    if let Some(cause) = relies_on_maintenance(cx, host) {
+    if let Some(cause) = relies_on_unreliable(cx, host) {
         return Some(cause);
     }
     // The health checks are all that khactl knows of an external control plane.

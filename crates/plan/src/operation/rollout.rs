@@ -26,7 +26,7 @@ use khactl_model::status::Problem;
 use std::collections::BTreeSet;
 
 use super::conflicts::{self, Wanted};
-use super::health::{has_exited_repeatedly, is_crash_looping, is_healthy, relies_on_maintenance};
+use super::health::{has_exited_repeatedly, is_crash_looping, is_healthy, relies_on_unreliable};
 use super::rolling::{self, Policy, Reaction, Rolling};
 use super::{Run, StepDef, TURN, Table};
 use crate::cluster::alarms;
@@ -319,7 +319,7 @@ fn health_blocker(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
         })
         .or_else(|| {
             recent_exit(cx)
-                .or_else(|| relies_on_maintenance(cx, next))
+                .or_else(|| relies_on_unreliable(cx, next))
                 .filter(|_| failing.is_empty())
         })
 }

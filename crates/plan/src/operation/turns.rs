@@ -8,7 +8,7 @@ use khactl_model::facts::{ComponentReport, HostReport};
 use khactl_model::state::{DRAIN, Host, Operation, RESTART};
 
 use super::health::{
-    RestartVerdict, can_spare_api_server, check_host_restart, is_healthy, relies_on_maintenance,
+    RestartVerdict, can_spare_api_server, check_host_restart, is_healthy, relies_on_unreliable,
     unready,
 };
 use super::rolling::{self, Policy, Rolling};
@@ -125,7 +125,7 @@ impl Turns<'_> {
                 })
         };
         let cause = rolling::other_change(cx, self.record.kind).or_else(|| match self.gate {
-            Gate::AllReady => unready(cx).or_else(|| relies_on_maintenance(cx, host)),
+            Gate::AllReady => unready(cx).or_else(|| relies_on_unreliable(cx, host)),
             Gate::Safe => risk(),
             Gate::Either => unready(cx).and_then(|_| risk()),
         })?;

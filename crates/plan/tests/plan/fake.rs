@@ -387,6 +387,7 @@ impl FakeCluster {
             state: &self.state,
             reports,
             raft: &self.raft,
+            health: khactl_plan::health::Health::none(),
             nodes: &self.nodes.facts,
             leader_id: self.leader_id,
             etcd_members: self

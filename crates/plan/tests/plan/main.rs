@@ -13,6 +13,7 @@ mod exits;
 mod external;
 mod fake;
 mod fake_nodes;
+mod impaired;
 mod joining;
 mod keys;
 mod lifecycle;

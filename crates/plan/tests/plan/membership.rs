@@ -47,6 +47,7 @@ fn plan_with(
     members: Option<&[EtcdMemberFact]>,
 ) -> Plan {
     plan_cluster(&ClusterCx {
+        health: khactl_plan::health::Health::none(),
         nodes: khactl_model::nodes::NodeFacts::none(),
         quarantined: &cluster.quarantined,
         wall_ms: 0,
@@ -263,6 +264,7 @@ fn the_lease_changes_when_a_majority_is_fenced_for_s_under_this_leader() {
     let reports = cluster.reports();
     let plan = |since, leader_since_ms, now_ms| {
         plan_cluster(&ClusterCx {
+            health: khactl_plan::health::Health::none(),
             nodes: khactl_model::nodes::NodeFacts::none(),
             quarantined: &cluster.quarantined,
             wall_ms: 0,

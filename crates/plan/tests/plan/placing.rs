@@ -86,6 +86,7 @@ impl Run {
             state: &self.cluster.state,
             reports: &reports,
             fitness: &self.fitness,
+            health: khactl_plan::health::Health::none(),
             now_ms: self.now_ms,
         });
         if let Some(wanted) = wanted {

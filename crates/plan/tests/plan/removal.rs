@@ -108,6 +108,7 @@ fn cx<'a>(
         state: &cluster.state,
         reports,
         raft: &cluster.raft,
+        health: khactl_plan::health::Health::none(),
         leader_id: cluster.leader_id,
         etcd_members: Some(&cluster.etcd),
         fence_majority_since_ms: Some(0),

@@ -136,7 +136,11 @@ fn the_distance_of_a_witness_must_suit_both_profiles() {
 #[test]
 fn leadership_leaves_a_witness_only_after_a_recent_comparison() {
     let mut cluster = led_by_witness();
-    assert!(agreement::is_needed(&cluster.state, &cluster.reports()));
+    assert!(agreement::is_needed(
+        &cluster.state,
+        &cluster.reports(),
+        khactl_plan::health::Health::none()
+    ));
     let old = cluster.comparison();
     cluster.pass(3_000);
     for etcd_hashes in [None, Some(&old)] {
@@ -144,7 +148,11 @@ fn leadership_leaves_a_witness_only_after_a_recent_comparison() {
         assert_eq!(successor(&plan), None);
     }
     cluster.run_until(|cluster| cluster.etcd_leader == 1);
-    assert!(!agreement::is_needed(&cluster.state, &cluster.reports()));
+    assert!(!agreement::is_needed(
+        &cluster.state,
+        &cluster.reports(),
+        khactl_plan::health::Health::none()
+    ));
 }
 
 #[test]

@@ -10,10 +10,10 @@ use std::time::Duration;
 use khactl_sys::packet::{frame_socket, listening_socket};
 use rustix::net::{RecvFlags, SendFlags};
 
-use crate::address::announcement::{Mac, probe};
 use crate::address::detector::{ConflictDetector, Verdict};
 use crate::address::filter::claims;
 use crate::address::target::Target;
+use khactl_netlink::frames::{Mac, probe};
 
 const ARP: u16 = 0x0806;
 const IPV6: u16 = 0x86dd;
@@ -160,7 +160,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::address::announcement::announcement;
+    use khactl_netlink::frames::announcement;
 
     const MAC: Mac = [2, 0, 0, 0, 0, 9];
 

@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use crate::address::announcement::Mac;
+use khactl_netlink::frames::Mac;
 
 /// Shorter than RFC 5227's seconds, because the hosts share a switch and cannot serve until the first round completes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);

@@ -100,7 +100,7 @@ fn instruction(code: u16, if_true: u8, if_false: u8, value: u32) -> Instruction 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::address::announcement::{announcement, probe};
+    use khactl_netlink::frames::{announcement, probe};
 
     /// Runs a program as the kernel would; what reads beyond the frame drops it.
     fn passes(program: &[Instruction], frame: &[u8]) -> bool {

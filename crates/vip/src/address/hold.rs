@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicUsize, Ordering}
 
 use rustix::event::{EventfdFlags, eventfd};
 
-use crate::address::announcement::Mac;
+use khactl_netlink::frames::Mac;
 
 /// One per family.
 const ADDRESSES_MAX: usize = 2;

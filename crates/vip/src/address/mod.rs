@@ -9,7 +9,6 @@
 //!                 conflicts (conflict), maintains the peers' neighbour entries (peers)
 //! ```
 
-mod announcement;
 mod conflict;
 mod detector;
 mod filter;

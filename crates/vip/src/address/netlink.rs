@@ -20,7 +20,7 @@ use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{RecvFlags, SendFlags, SocketFlags, SocketType};
 
-use crate::address::announcement::Mac;
+use khactl_netlink::frames::Mac;
 
 /// Multicast groups for link, IPv4 address and IPv6 address events (`RTMGRP_*` of rtnetlink.h).
 const EVENT_GROUPS: u32 = 0x1 | 0x10 | 0x100;

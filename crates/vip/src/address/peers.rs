@@ -16,12 +16,12 @@ use khactl_lease::DATAGRAM_LEN;
 use khactl_sys::packet::listening_socket;
 use rustix::net::RecvFlags;
 
-use crate::address::announcement::Mac;
 use crate::address::conflict::format_mac;
 use crate::address::filter::datagrams;
 use crate::address::netlink::{Address, Netlink, Request};
 use crate::address::target::same_network;
 use crate::lease::Verifier;
+use khactl_netlink::frames::Mac;
 
 const IPV4: u16 = 0x0800;
 const IPV6: u16 = 0x86dd;

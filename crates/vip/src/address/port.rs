@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use rustix::net::SendFlags;
 
-use crate::address::announcement::announcement;
 use crate::address::hold::Hold;
 use crate::address::netlink_worker::NetlinkWorker;
 use crate::address::target::Target;
 use crate::gate::Gate;
 use crate::lease::VipPort;
+use khactl_netlink::frames::announcement;
 
 /// Carries out on this host what the lease decides.
 #[derive(Debug)]

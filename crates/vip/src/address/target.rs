@@ -6,9 +6,9 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
-use crate::address::announcement::Mac;
 use crate::address::netlink::{Address, Link};
 use crate::error::VipError;
+use khactl_netlink::frames::Mac;
 
 /// A VIP as the spec has it. The prefix only helps to select the interface.
 #[derive(Debug, Clone, PartialEq, Eq)]

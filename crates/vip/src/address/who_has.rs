@@ -8,10 +8,10 @@ use std::time::Duration;
 use khactl_sys::clock::monotonic;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::address::announcement::Mac;
 use crate::address::conflict::{Conflicts, format_mac};
 use crate::address::netlink::{Address, Netlink};
 use crate::address::target::{Target, same_network};
+use khactl_netlink::frames::Mac;
 
 /// Three probes 100 ms apart, plus 100 ms for the last reply.
 const PROBE_DURATION: Duration = Duration::from_millis(300);

@@ -61,6 +61,7 @@ pub(super) fn config(
             weight: weight(backend.weight)?,
             local: own == Some(address.ip()),
             draining: backend.draining,
+            evicted: backend.evicted,
         });
     }
     Ok(BalancerConfig {

@@ -4,15 +4,20 @@
 //! or the process registry shows an exit, the Lease is read, evaluated and cleared, once per process.
 //!
 //! A process that has lost the leadership without noticing is killed.
+//!
+//! An impaired host stops a process that leads. It may be unable to clear the Lease itself, so once it has seen the exit it tells the
+//! other hosts, and they clear it.
 
 use khactl_errors::chain;
 use khactl_host::leader_lease::Cleared;
 use khactl_model::component::ComponentName;
+use khactl_model::event::{self, Event};
 use khactl_model::facts::ProcessFact;
 use khactl_model::spec::{Mode, ValidSpec};
 use khactl_plan::failover::takeover::{
     OwnExit, Refusal, StaleLeaderCheck, Verdict, attribution_blocker, evaluate_own_exit,
 };
+use khactl_plan::health::Pacing;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +54,9 @@ pub(super) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, component: Compone
         current: None,
         stale_leader: StaleLeaderCheck::default(),
         led_elsewhere: false,
+        leading: None,
+        yielded: None,
+        pacing: Pacing::default(),
         handled: None,
     };
     // Check before the component can be restarted: an exit that happened while khad was down is still in the registry.
@@ -80,6 +88,11 @@ struct OwnLeaseWatcher {
     stale_leader: StaleLeaderCheck<ProcessKey>,
     /// Another machine's process held the Lease at the last read.
     led_elsewhere: bool,
+    /// The running process and the holder identity, if this machine held the Lease at the last read.
+    leading: Option<(ProcessKey, String)>,
+    /// The same for the process that is being stopped because this host is impaired.
+    yielded: Option<(ProcessKey, String)>,
+    pacing: Pacing,
     /// The last process whose exit was handled.
     handled: Option<ProcessKey>,
 }
@@ -105,7 +118,9 @@ impl OwnLeaseWatcher {
                 dead = self.wait_for_exit() => Some(dead),
                 _ = changes.changed() => None,
                 () = time::pause(pause) => {
-                    self.poll_lease().await;
+                    if !self.yield_if_impaired() {
+                        self.poll_lease().await;
+                    }
                     None
                 }
             };
@@ -176,29 +191,93 @@ impl OwnLeaseWatcher {
             .is_stale(current, &read.lease, &self.machine);
         // Keep the short interval while a stale leader is alive.
         self.led_elsewhere = !is_stale && machine.is_some_and(|machine| machine != self.machine);
+        self.leading = None;
         if is_stale {
             return self.kill_stale_leader(current, &spec).await;
         }
         if machine != Some(self.machine.as_str()) {
-            return;
+            return self.clear_if_yielded(&read.lease.holder, &spec).await;
         }
         // Check after the read: if the process is still running, the holder cannot be a later process.
         let process = self.process();
         if let Some(process) = process.filter(|found| found.running && key(found) == current) {
             let identities = &self.member.identities;
             identities.seen(self.component, &process, &read.lease.holder);
+            self.leading = Some((current, read.lease.holder));
+        }
+    }
+
+    /// Whether a holder with this machine's name can only be one of this host's processes.
+    fn is_attributable(&self, spec: &ValidSpec) -> bool {
+        let (state, armed) = (self.member.cluster.state(), self.member.fences.armed());
+        state
+            .host_by_id(self.member.cluster.record.host_id)
+            .is_some_and(|host| {
+                attribution_blocker(spec, self.component, host, &self.machine, &state, &armed)
+                    .is_none()
+            })
+    }
+
+    /// Begins to stop the running process if it leads on an impaired host, and returns whether it has. The host loop starts another.
+    fn yield_if_impaired(&mut self) -> bool {
+        let (health, own) = (self.member.health.current(), &self.member.cluster.record);
+        let Some(cause) = health.active_cause(own.host_id).filter(|_| health.acts) else {
+            return false;
+        };
+        let (name, component) = (own.host_name.clone(), self.component);
+        let leads = self
+            .leading
+            .as_ref()
+            .is_some_and(|(key, _)| Some(*key) == self.current);
+        if !leads
+            || !self.spec().is_some_and(|spec| self.is_attributable(&spec))
+            || !self.pacing.admits(time::boot_ms())
+        {
+            return false;
+        }
+        self.yielded = self.leading.take();
+        tracing::warn!(%component, "this host is impaired; restarting the component so that another one leads");
+        self.member.monitoring.record(Event {
+            cause: cause.describe(&name, "the other hosts"),
+            ..Event::new(
+                time::wall_ms(),
+                &name,
+                event::ROLE_MOVED,
+                format!("{name} gave up the Lease of {component}"),
+            )
+        });
+        // The stop writes a record, which a stuck disk would hold up.
+        let agent = Arc::clone(&self.agent);
+        self.agent.tasks.spawn("stop an impaired leader", async move {
+            if let Err(error) = agent.processes.stop(component, Duration::ZERO).await {
+                tracing::warn!(%component, error = chain(&error), "the component could not be stopped");
+            }
+        });
+        true
+    }
+
+    /// Clears the Lease of a holder that its own host has stopped.
+    async fn clear_if_yielded(&mut self, holder: &str, spec: &ValidSpec) {
+        let health = self.member.health.current();
+        let mut observations = health.observations.values();
+        if !observations.any(|(found, _)| found.stopped_holders.contains(holder)) {
+            return;
+        }
+        if let Ok(Some(read)) = self
+            .lease
+            .read(&self.member.cluster, spec.balancer.port)
+            .await
+            && read.lease.holder == holder
+            && !read.lease.coordinated
+            && let Ok(Cleared::Done) = self.lease.clear(&read, &read.lease.resource_version).await
+        {
+            tracing::info!(component = %self.component, holder, "its impaired host has stopped the leader; the Lease was cleared");
         }
     }
 
     /// Kills the running process if another machine's has taken over. Otherwise both would act until its renew deadline passes.
     async fn kill_stale_leader(&mut self, current: ProcessKey, spec: &ValidSpec) {
-        let state = self.member.cluster.state();
-        let Some(host) = state.host_by_id(self.member.cluster.record.host_id) else {
-            return;
-        };
-        let armed = self.member.fences.armed();
-        if attribution_blocker(spec, self.component, host, &self.machine, &state, &armed).is_some()
-        {
+        if !self.is_attributable(spec) {
             return;
         }
         // The API server's cache may predate this process's acquisition of the Lease.
@@ -232,6 +311,13 @@ impl OwnLeaseWatcher {
         self.handled = Some(dead);
         self.current = None;
         let component = self.component;
+        if let Some((_, holder)) = self.yielded.take_if(|(key, _)| *key == dead) {
+            self.member
+                .health
+                .measurements()
+                .stopped_holders
+                .insert(component, holder);
+        }
         let give_up_ms = time::boot_ms() + GIVE_UP_MS;
         loop {
             let attempt = match self.spec() {

@@ -2,14 +2,15 @@
 //! and adds the lease key.
 
 use khactl_model::facts::FencedComponent;
+use khactl_model::health::Avoided;
 use khactl_model::leader_lease::ELECTING;
 use khactl_model::spec::Mode;
 use khactl_model::state::{EtcdStage, Key, Role};
 use std::net::SocketAddr;
 
 use crate::effect::{Backend, Health, LeaseMember, Limits, VipConfig};
-use crate::failover::placement::preference;
 use crate::host::cx::Cx;
+use crate::spec::vip_preference::preference;
 
 /// Sent instead of the CA if the configured file has never been readable. Every backend then fails its check, so this host does not
 /// acquire the VIP.
@@ -99,11 +100,13 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
             .map(|address| {
                 let mut hosts = cx.state.hosts.values();
                 let host = hosts.find(|host| host.address == address.ip());
+                let avoided = host.and_then(|host| cx.facts.avoided.get(&host.id));
                 Backend {
                     host: address.to_string(),
                     address: *address,
                     weight: host.map_or(1, |host| weight(cx, &host.name)),
-                    draining: false,
+                    draining: avoided.is_some(),
+                    evicted: avoided == Some(&Avoided::Evicted),
                 }
             })
             .collect();
@@ -122,7 +125,9 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
             // balancer's checks. If all are draining, the balancer uses any that pass its checks.
             draining: host.removal.is_some()
                 || cx.state.is_drained(host.id)
-                || cx.facts.unready.contains(&host.id),
+                || cx.facts.unready.contains(&host.id)
+                || cx.facts.avoided.contains_key(&host.id),
+            evicted: cx.facts.avoided.get(&host.id) == Some(&Avoided::Evicted),
         })
         .collect()
 }

@@ -174,7 +174,12 @@ impl World {
 
     /// The condition of the agent's comparison loop.
     fn compares(&self, reports: &BTreeMap<u64, (HostReport, u64)>) -> bool {
-        !self.data.suspects.is_empty() || agreement::is_needed(&self.cluster.state, reports)
+        !self.data.suspects.is_empty()
+            || agreement::is_needed(
+                &self.cluster.state,
+                reports,
+                khactl_plan::health::Health::none(),
+            )
     }
 
     fn plan_cluster(&self, reports: &BTreeMap<u64, (HostReport, u64)>) -> Plan {

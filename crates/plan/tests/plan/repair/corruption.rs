@@ -32,9 +32,17 @@ fn hash_of(cluster: &FakeCluster, name: &str) -> u32 {
 fn the_leader_compares_the_members_when_another_host_has_found_a_difference() {
     let cluster = cluster(3);
     let mut reports = cluster.reports();
-    assert!(!agreement::is_needed(&cluster.state, &reports));
+    assert!(!agreement::is_needed(
+        &cluster.state,
+        &reports,
+        khactl_plan::health::Health::none()
+    ));
     reports.get_mut(&2).unwrap().0.etcd_differs = true;
-    assert!(agreement::is_needed(&cluster.state, &reports));
+    assert!(agreement::is_needed(
+        &cluster.state,
+        &reports,
+        khactl_plan::health::Health::none()
+    ));
 }
 
 /// The member of `name` restarts, and exits as long as a running member has another hash.

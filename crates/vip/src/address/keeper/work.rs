@@ -11,7 +11,6 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::watch;
 
 use super::Inbox;
-use crate::address::announcement::Mac;
 use crate::address::conflict::Conflicts;
 use crate::address::detector::Verdict;
 use crate::address::hold::Hold;
@@ -21,6 +20,7 @@ use crate::address::order::precedes_own_address;
 use crate::address::peers::{PeerConfig, Peers};
 use crate::address::target::Target;
 use crate::lease::Announcer;
+use khactl_netlink::frames::Mac;
 
 /// Between two renewals of the lifetime.
 const RENEWAL: Duration = Duration::from_millis(500);

@@ -1,40 +1,24 @@
 //! Reads the interfaces from the kernel. Only the needed attributes are parsed, so that an unknown one cannot hide an uplink.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use khactl_netlink::channel::Channel;
-use khactl_netlink::message::{ACK, DUMP, Message, find, find_text, find_u32};
+use khactl_netlink::message::{DUMP, Message, find, find_text};
+use khactl_netlink::route::{
+    ETHERNET, GET_LINK, LINK_HEADER, NEW_LINK, bytes_at, elsewhere, next_hops,
+};
 
 use super::Interface;
 use crate::address::Netlink;
 
-// `linux/rtnetlink.h`, `if_link.h`, `if_arp.h` and `if.h`.
-const NEW_LINK: u16 = 16;
-const GET_LINK: u16 = 18;
-const NEW_ROUTE: u16 = 24;
-const GET_ROUTE: u16 = 26;
-const LINK_HEADER: usize = 16;
+// `linux/if_link.h` and `if.h`.
 const LINK_NAME: u16 = 3;
 const LINK_INFO: u16 = 18;
 const INFO_KIND: u16 = 1;
 const INFO_MASTER_KIND: u16 = 4;
-const ETHERNET: u16 = 1;
 const LOOPBACK: u32 = 0x8;
 const LOWER_UP: u32 = 0x1_0000;
-const ROUTE_HEADER: usize = 12;
-const DESTINATION: u16 = 1;
-const OUTPUT_INTERFACE: u16 = 4;
-const MULTIPATH: u16 = 9;
-const NEXT_HOP_HEADER: usize = 8;
-/// Returns the matching route with all its next hops.
-const FIB_MATCH: u32 = 0x2000;
-const INET: u8 = 2;
-const INET6: u8 = 10;
-
-/// Documentation addresses, which match only a default route. A lookup sends no packet, and avoids listing a full BGP table.
-const ELSEWHERE_4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 254);
-const ELSEWHERE_6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1);
 
 /// Every interface except the loopback. Only the default routes of the VIPs' families count.
 pub(super) fn interfaces(vips: &[IpAddr]) -> io::Result<Vec<Interface>> {
@@ -52,11 +36,11 @@ pub(super) fn interfaces(vips: &[IpAddr]) -> io::Result<Vec<Interface>> {
     });
     let mut hops = Vec::new();
     for vip in vips {
-        hops.extend(default_route(&mut channel, *vip));
+        hops.extend(next_hops(&mut channel, elsewhere(*vip)));
     }
     for interface in &mut interfaces {
         interface.has_subnet = subnets.iter().any(|own| own.index == interface.index);
-        interface.has_default_route = hops.contains(&interface.index);
+        interface.has_default_route = hops.iter().any(|hop| hop.index == interface.index);
     }
     Ok(interfaces)
 }
@@ -83,35 +67,4 @@ fn parse_link(payload: &[u8]) -> Option<Interface> {
         carrier: flags & LOWER_UP != 0,
         ..Interface::default()
     })
-}
-
-/// The interface indices of the default route in this VIP's family.
-fn default_route(channel: &mut Channel, vip: IpAddr) -> Vec<u32> {
-    let (family, bits, destination) = match vip {
-        IpAddr::V4(_) => (INET, 32, ELSEWHERE_4.octets().to_vec()),
-        IpAddr::V6(_) => (INET6, 128, ELSEWHERE_6.octets().to_vec()),
-    };
-    let mut header = [0_u8; ROUTE_HEADER];
-    header[..2].copy_from_slice(&[family, bits]);
-    header[8..].copy_from_slice(&FIB_MATCH.to_ne_bytes());
-    let mut request = Message::default();
-    request.begin(GET_ROUTE, ACK, &header);
-    request.attribute(DESTINATION, &destination);
-    let mut indices = Vec::new();
-    // The kernel reports a missing route as an error.
-    let _no_route = channel.dump(&request, NEW_ROUTE, |payload| {
-        let attributes = payload.get(ROUTE_HEADER..).unwrap_or_default();
-        indices.extend(find_u32(attributes, OUTPUT_INTERFACE));
-        let mut hops = find(attributes, MULTIPATH).unwrap_or_default();
-        while let (Some(length), Some(index)) = (bytes_at(hops, 0), bytes_at(hops, 4)) {
-            indices.push(u32::from_ne_bytes(index));
-            let length = usize::from(u16::from_ne_bytes(length)).max(NEXT_HOP_HEADER);
-            hops = hops.get(length..).unwrap_or_default();
-        }
-    });
-    indices
-}
-
-fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
-    bytes.get(at..)?.first_chunk().copied()
 }

@@ -1,11 +1,12 @@
-//! Builds the frames that announce the VIP (gratuitous ARP, unsolicited neighbor advertisement) and that probe for it. Does no I/O and
+//! The frames of ARP and neighbor discovery that announce the VIP, probe for it, and ask a gateway for its address. Does no I/O and
 //! does not allocate.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// A hardware address.
-pub(crate) type Mac = [u8; 6];
+pub type Mac = [u8; 6];
 
+const BROADCAST: Mac = [0xff; 6];
 /// All nodes on the link, as IPv6 multicast maps it to Ethernet (RFC 2464).
 const ALL_NODES_MAC: Mac = [0x33, 0x33, 0, 0, 0, 1];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
@@ -16,7 +17,7 @@ const FRAME_BYTES_MAX: usize = 86;
 
 /// One frame, ready to be sent.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Frame {
+pub struct Frame {
     bytes: [u8; FRAME_BYTES_MAX],
     length: usize,
 }
@@ -27,7 +28,7 @@ impl Frame {
         length: 0,
     };
 
-    pub(crate) fn bytes(&self) -> &[u8] {
+    pub fn bytes(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
 
@@ -42,27 +43,57 @@ impl Frame {
 }
 
 /// The frame that announces `address` at `mac`.
-pub(crate) fn announcement(address: IpAddr, mac: Mac) -> Frame {
+pub fn announcement(address: IpAddr, mac: Mac) -> Frame {
     match address {
         // An ARP announcement (RFC 5227 §3): a broadcast request with the address as both sender and target.
-        IpAddr::V4(address) => arp_request(address, address, mac),
+        IpAddr::V4(address) => arp_request(address, address, mac, BROADCAST),
         IpAddr::V6(address) => unsolicited_advertisement(address, mac),
     }
 }
 
 /// A probe from `mac` for whether `address` is in use. It carries no source address and is not unicast, so it changes no neighbor
 /// cache.
-pub(crate) fn probe(address: IpAddr, mac: Mac) -> Frame {
+pub fn probe(address: IpAddr, mac: Mac) -> Frame {
     match address {
         // An ARP probe (RFC 5227 §2.1.1).
-        IpAddr::V4(address) => arp_request(Ipv4Addr::UNSPECIFIED, address, mac),
+        IpAddr::V4(address) => arp_request(Ipv4Addr::UNSPECIFIED, address, mac, BROADCAST),
         IpAddr::V6(address) => anonymous_solicitation(address, mac),
     }
 }
 
-fn arp_request(sender: Ipv4Addr, target: Ipv4Addr, mac: Mac) -> Frame {
+/// An ordinary request from `sender` at `mac` for the hardware address of `target`: unicast if that is `known`. `None` if the two
+/// addresses are of different families.
+pub fn request(sender: IpAddr, mac: Mac, target: IpAddr, known: Option<Mac>) -> Option<Frame> {
+    match (sender, target) {
+        (IpAddr::V4(sender), IpAddr::V4(target)) => {
+            Some(arp_request(sender, target, mac, known.unwrap_or(BROADCAST)))
+        }
+        (IpAddr::V6(sender), IpAddr::V6(target)) => {
+            // A neighbor solicitation with the sender's link-layer address (RFC 4861 §4.3).
+            let mut message = [0; 32];
+            (message[0], message[24], message[25]) = (135, 1, 1);
+            message[8..24].copy_from_slice(&target.octets());
+            message[26..].copy_from_slice(&mac);
+            let (to_mac, to) =
+                known.map_or_else(|| solicited_node(target), |known| (known, target));
+            Some(icmpv6(to_mac, mac, sender, to, &mut message))
+        }
+        _ => None,
+    }
+}
+
+/// The hardware address that an ARP reply or a neighbor advertisement gives for `target`; `None` if it is about another address.
+pub fn answer(frame: &[u8], target: IpAddr) -> Option<Mac> {
+    let (is_about, at) = match target {
+        IpAddr::V4(target) => (frame.get(28..32)? == target.octets(), 22),
+        IpAddr::V6(target) => (frame.get(62..78)? == target.octets(), 6),
+    };
+    frame.get(at..)?.first_chunk().copied().filter(|_| is_about)
+}
+
+fn arp_request(sender: Ipv4Addr, target: Ipv4Addr, mac: Mac, to: Mac) -> Frame {
     let mut frame = Frame::EMPTY;
-    frame.put(&[0xff; 6]);
+    frame.put(&to);
     frame.put(&mac);
     frame.put(&[0x08, 0x06]);
     // Ethernet, IPv4, lengths 6 and 4, request.
@@ -90,6 +121,12 @@ fn anonymous_solicitation(address: Ipv6Addr, mac: Mac) -> Frame {
     let mut message = [0; 24];
     message[0] = 135;
     message[8..].copy_from_slice(&address.octets());
+    let (group_mac, group) = solicited_node(address);
+    icmpv6(group_mac, mac, Ipv6Addr::UNSPECIFIED, group, &mut message)
+}
+
+/// The multicast group in which the owner of `address` listens for solicitations.
+fn solicited_node(address: Ipv6Addr) -> (Mac, Ipv6Addr) {
     let [.., a, b, c] = address.octets();
     let group = Ipv6Addr::new(
         0xff02,
@@ -101,8 +138,7 @@ fn anonymous_solicitation(address: Ipv6Addr, mac: Mac) -> Frame {
         u16::from_be_bytes([0xff, a]),
         u16::from_be_bytes([b, c]),
     );
-    let group_mac = [0x33, 0x33, 0xff, a, b, c];
-    icmpv6(group_mac, mac, Ipv6Addr::UNSPECIFIED, group, &mut message)
+    ([0x33, 0x33, 0xff, a, b, c], group)
 }
 
 /// Fills the message's checksum in and puts it into a frame.

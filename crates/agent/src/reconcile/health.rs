@@ -1,0 +1,106 @@
+//! Measures this host and its links, and assesses the observations of all members (`khactl_plan::health`). Nothing here waits for the
+//! leader or for the disk.
+
+mod disk;
+mod gateway;
+mod links;
+mod moves;
+mod observer;
+pub(crate) mod step_down;
+
+use khactl_plan::health::{Assessor, Health, Samples};
+use khactl_sys::clock::monotonic;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::state::agent::Agent;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::member::Member;
+use crate::time;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The interval of observations and link probes while a fault may be starting or ending, and for how long that lasts.
+const HURRIED: Duration = Duration::from_millis(125);
+const HURRY_MS: u64 = 3_000;
+
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
+    let stopping = agent.tasks.stopping();
+    let (tasks, agent, member) = (&agent.tasks, Arc::clone(agent), Arc::clone(member));
+    tasks.spawn("health", async move {
+        let _disk = disk::start(&agent, &member);
+        tokio::select! {
+            () = assess(&agent, &member) => {}
+            () = links::run(&member) => {}
+            () = gateway::run(&member) => {}
+            () = moves::run(&agent, &member) => {}
+            () = stopping => {}
+        }
+    });
+}
+
+fn is_hurried(member: &Member) -> bool {
+    time::boot_ms() < member.health.measurements().hurry_until_ms
+}
+
+fn hurry(member: &Member) {
+    member.health.measurements().hurry_until_ms = time::boot_ms() + HURRY_MS;
+}
+
+async fn assess(agent: &Agent, member: &Member) {
+    let (mut assessor, mut observer) = (Assessor::default(), observer::Observer::default());
+    let (mut current, mut cpu) = (CurrentSpec::default(), Samples::default());
+    loop {
+        let hurried = is_hurried(member);
+        let due = time::next_tick_at(if hurried { HURRIED } else { INTERVAL });
+        time::pause(due.saturating_sub(monotonic())).await;
+        let now_ms = time::boot_ms();
+        cpu.succeed(monotonic().saturating_sub(due).as_micros(), now_ms);
+        let state = member.cluster.state();
+        let Some(spec) = current
+            .of(&state)
+            .filter(|_| member.membership.removed().is_none())
+        else {
+            member.health.assessment.send_replace(Arc::default());
+            continue;
+        };
+        let mut own = observer.observe(agent, member, &state, now_ms);
+        own.cpu = Some(cpu.timing(now_ms));
+        let health = Arc::new(assessor.assess(&state, &spec, member.health.observe(own), now_ms));
+        let before = member.health.assessment.send_replace(Arc::clone(&health));
+        let own_id = member.cluster.record.host_id;
+        let changed = faults(&before) != faults(&health);
+        if changed {
+            tracing::info!(hosts = ?health.hosts, impaired = ?health.impaired, links = ?health.links, clients = ?health.clients,
+                "the assessment of hosts and links has changed");
+        }
+        if changed
+            || health.is_pending
+            || before.avoided(&state, own_id) != health.avoided(&state, own_id)
+        {
+            hurry(member);
+            member.wakeups.vip.notify_one();
+        }
+        // The next decision may depend on what khavip and etcd report.
+        if hurried {
+            member.wakeups.vip.notify_one();
+            member.wakeups.etcd.notify_one();
+        }
+    }
+}
+
+/// The marks without their figures.
+fn faults(health: &Health) -> impl PartialEq {
+    let hosts = health
+        .hosts
+        .iter()
+        .map(|(id, mark)| ((*id, 0), mark.is_active, mark.fault.name()));
+    let links = health
+        .links
+        .iter()
+        .map(|(ends, mark)| (*ends, mark.is_active, mark.fault.name()));
+    let clients = health
+        .clients
+        .iter()
+        .map(|(id, mark)| ((0, *id), mark.is_active, ""));
+    hosts.chain(links).chain(clients).collect::<Vec<_>>()
+}

@@ -1,0 +1,296 @@
+//! Probes every other member with packets of the path's full size, on the agents' port and on etcd's peer port.
+//!
+//! The probe of the agents' port also carries the observations. While it fails, they travel on the agents' shared connection, which
+//! uses small packets.
+
+use futures::future::join_all;
+use khactl_host::probe::{Probe, RepeatedProbe};
+use khactl_host::tls::Alpn;
+use khactl_model::state::{ClusterState, EtcdStage};
+use khactl_proto::v1::{self, peer_client::PeerClient};
+use khactl_sys::clock::monotonic;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::Code;
+use tonic::transport::Channel;
+
+use super::{HURRIED, HURRY_MS, hurry, is_hurried};
+use crate::net::SMALL_SEGMENT_BYTES;
+use crate::state::etcd_client;
+use crate::state::health::Link;
+use crate::state::member::Member;
+use crate::time;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const ETCD_INTERVAL: Duration = Duration::from_secs(2);
+/// Without the round trips of a new connection.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a full-size probe may take before a small one is sent too.
+const SMALL_AFTER: Duration = Duration::from_millis(300);
+/// A peer that has failed for longer is probed at the normal interval.
+const NEW_FAILURE_MS: u64 = 6_000;
+/// The largest jumbo frame.
+const PADDING_BYTES_MAX: u16 = 9_216;
+const ETCD_PEER_PORT: u16 = 2380;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Peer {
+    id: u64,
+    address: SocketAddr,
+    runs_etcd: bool,
+}
+
+fn peers(state: &ClusterState, own_id: u64) -> Vec<Peer> {
+    let others = state.hosts.values().filter(|host| host.id != own_id);
+    let is_voter = |id| {
+        state
+            .host_by_id(id)
+            .is_some_and(|host| host.etcd.stage == EtcdStage::Voter)
+    };
+    others
+        .map(|host| Peer {
+            id: host.id,
+            address: host.agent_address(),
+            runs_etcd: is_voter(own_id) && is_voter(host.id),
+        })
+        .collect()
+}
+
+pub(super) async fn run(member: &Member) {
+    let own = &member.cluster.record;
+    let mut applied = member.cluster.raft.applied();
+    loop {
+        let known = peers(&member.cluster.state(), own.host_id);
+        member.health.measurements().links = known
+            .iter()
+            .map(|peer| (peer.id, Link::default()))
+            .collect();
+        let probes = async {
+            let address = own.address;
+            let mtu =
+                tokio::task::spawn_blocking(move || khactl_host::network::mtu_of(address)).await;
+            let mtu = mtu.ok().flatten().and_then(|mtu| u16::try_from(mtu).ok());
+            let mtu = mtu.unwrap_or(PADDING_BYTES_MAX).min(PADDING_BYTES_MAX);
+            let probe = |peer: &Peer| {
+                let prober = Prober {
+                    member,
+                    peer: *peer,
+                    mtu,
+                };
+                async move {
+                    tokio::join!(
+                        prober.agent_port(),
+                        prober.largest_packet(),
+                        prober.etcd_port()
+                    )
+                }
+            };
+            join_all(known.iter().map(probe)).await;
+            std::future::pending::<()>().await;
+        };
+        let changed = applied.wait_for(|_| peers(&member.cluster.state(), own.host_id) != known);
+        let stopped = async { changed.await.is_err() };
+        tokio::select! {
+            () = probes => {}
+            stopped = stopped => if stopped { return std::future::pending().await },
+        }
+    }
+}
+
+struct Prober<'a> {
+    member: &'a Member,
+    peer: Peer,
+    /// Of this host's interface.
+    mtu: u16,
+}
+
+/// The outcome of one call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Answer {
+    Received,
+    /// An older agent rejects the call.
+    Unknown,
+    None,
+}
+
+impl Prober<'_> {
+    fn link<T>(&self, access: impl FnOnce(&mut Link) -> T) -> T {
+        access(
+            self.member
+                .health
+                .measurements()
+                .links
+                .entry(self.peer.id)
+                .or_default(),
+        )
+    }
+
+    /// Allows for a new connection to a distant peer.
+    fn timeout(&self) -> Duration {
+        let view = self.member.views.vip.borrow();
+        let mut peers = view.fact.iter().flat_map(|fact| &fact.measured.peers);
+        let round_trip_us = peers
+            .find(|peer| peer.host_id == self.peer.id)
+            .map_or(0, |peer| peer.rtt_us_p50);
+        TIMEOUT + 5 * Duration::from_micros(round_trip_us.into())
+    }
+
+    async fn call(&self, channel: Channel, padding: u16) -> Answer {
+        let (health, sent_ms) = (&self.member.health, time::boot_ms());
+        let request = v1::ProbeMessage {
+            observed: health.for_peer(self.peer.id, sent_ms),
+            padding: vec![0; padding.into()].into(),
+        };
+        match timeout(self.timeout(), PeerClient::new(channel).probe(request)).await {
+            Ok(Ok(response)) => {
+                health.learn(
+                    response.into_inner().observed,
+                    self.member.cluster.record.host_id,
+                    sent_ms,
+                );
+                Answer::Received
+            }
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Answer::Unknown,
+            _ => Answer::None,
+        }
+    }
+
+    async fn agent_port(&self) {
+        let peers = &self.member.cluster.peers;
+        let mut channel = peers.dedicated_channel(self.peer.address);
+        loop {
+            self.link(|link| link.agent.begin(time::boot_ms()));
+            let answer = tokio::select! {
+                answer = self.full_size(channel.clone()) => answer,
+                never = self.small_meanwhile() => match never {},
+            };
+            if answer == Answer::None {
+                // A connection that is stuck on one segment delivers nothing more.
+                channel = peers.dedicated_channel(self.peer.address);
+            }
+            let now_ms = time::boot_ms();
+            let (failing_ms, was_late) = self.link(|link| {
+                (
+                    link.agent.failing_ms(now_ms),
+                    link.agent.was_late(HURRY_MS / 3, now_ms),
+                )
+            });
+            if was_late || (answer == Answer::None && failing_ms < NEW_FAILURE_MS) {
+                hurry(self.member);
+            }
+            // While full-size probes time out, the small ones must go on.
+            let is_eager = answer != Answer::Unknown
+                && (is_hurried(self.member) || self.link(|link| link.small_pass));
+            time::tick(if is_eager { HURRIED } else { INTERVAL }).await;
+        }
+    }
+
+    async fn full_size(&self, channel: Channel) -> Answer {
+        let began = monotonic();
+        let answer = self.call(channel, self.mtu).await;
+        self.link(|link| match answer {
+            Answer::None => link.agent.fail(),
+            Answer::Unknown => link.agent = khactl_plan::health::Samples::default(),
+            Answer::Received => link.agent.succeed(
+                monotonic().saturating_sub(began).as_micros(),
+                time::boot_ms(),
+            ),
+        });
+        // A refusal is not a lost packet.
+        if answer != Answer::None || monotonic().saturating_sub(began) < SMALL_AFTER {
+            self.link(|link| (link.small_pass, link.largest_packet) = (false, None));
+        }
+        answer
+    }
+
+    async fn small_meanwhile(&self) -> std::convert::Infallible {
+        let round_trips = self.timeout().saturating_sub(TIMEOUT);
+        let failing =
+            Duration::from_millis(self.link(|link| link.agent.failing_ms(time::boot_ms())));
+        time::pause((SMALL_AFTER + round_trips).saturating_sub(failing)).await;
+        loop {
+            if self.link(|link| link.agent.failing_ms(time::boot_ms())) < NEW_FAILURE_MS {
+                hurry(self.member);
+            }
+            let call = self.call(self.member.cluster.peers.channel(self.peer.address), 0);
+            let answer = timeout(2 * SMALL_AFTER + round_trips, call).await;
+            self.link(|link| link.small_pass = answer == Ok(Answer::Received));
+            time::pause(SMALL_AFTER / 2).await;
+        }
+    }
+
+    /// Bisects the segment size once only small packets have passed for a while.
+    async fn largest_packet(&self) {
+        let headers = if self.peer.address.is_ipv4() { 40 } else { 60 };
+        let full = self.mtu.saturating_sub(headers);
+        loop {
+            time::tick(INTERVAL).await;
+            let is_due = |link: &mut Link| {
+                link.small_pass
+                    && link.largest_packet.is_none()
+                    && link.agent.failing_ms(time::boot_ms()) >= HURRY_MS
+            };
+            if !self.link(is_due) {
+                continue;
+            }
+            let (mut passes, mut fails) = (SMALL_SEGMENT_BYTES, full.saturating_add(1));
+            while passes + 1 < fails {
+                let size = passes.midpoint(fails);
+                let channel = self
+                    .member
+                    .cluster
+                    .peers
+                    .limited_channel(self.peer.address, size);
+                match self.call(channel, self.mtu).await {
+                    Answer::Received => passes = size,
+                    Answer::Unknown | Answer::None => fails = size,
+                }
+            }
+            self.link(|link| {
+                link.largest_packet = (link.small_pass && passes < full).then_some(passes + headers)
+            });
+        }
+    }
+
+    async fn etcd_port(&self) {
+        if !self.peer.runs_etcd {
+            return;
+        }
+        let address = SocketAddr::new(self.peer.address.ip(), ETCD_PEER_PORT);
+        let path = format!("/version?{}", "0".repeat(self.mtu.into()));
+        let mut probe = None;
+        loop {
+            let is_failing = self.link(|link| link.etcd_failing_since_ms.is_some());
+            time::tick(if is_failing {
+                ETCD_INTERVAL / 4
+            } else {
+                ETCD_INTERVAL
+            })
+            .await;
+            if probe.is_none() {
+                let tls = etcd_client::tls(&self.member.cluster.config, "probe etcd", Alpn::HTTP_1);
+                probe = tls
+                    .ok()
+                    .map(|tls| RepeatedProbe::new(Probe::https(address, &path, tls)));
+            }
+            let Some(repeated) = &mut probe else { continue };
+            let (began_ms, limit) = (time::boot_ms(), self.timeout());
+            self.link(|link| {
+                link.etcd_failing_since_ms = link.etcd_failing_since_ms.or(Some(began_ms))
+            });
+            let passes = match timeout(limit, repeated.run(2 * limit)).await {
+                Ok(readiness) if readiness.is_ready() => true,
+                // A rejected certificate shows that the packets arrive. The next probe reads it again.
+                Ok(_) => {
+                    probe = None;
+                    Probe::tcp(address).run(limit).await.is_ready()
+                }
+                Err(_) => false,
+            };
+            if passes {
+                self.link(|link| link.etcd_failing_since_ms = None);
+            }
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Puts this host's observation together from its probes and from the views of the other loops.
+
+use khactl_model::command::OperationKind::{Join, Recover, Repair, Restore};
+use khactl_model::component::ComponentName;
+use khactl_model::etcd::CORRUPT;
+use khactl_model::facts::VipFact;
+use khactl_model::health::{EtcdFact, LinkFact, Observation, Uptimes};
+use khactl_model::state::{ClusterState, Host, Role};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+
+use crate::backup::create::suspects;
+use crate::state::agent::Agent;
+use crate::state::member::Member;
+
+/// How long a new API server is slow, and slows its host.
+const STARTING_MS: u64 = 30_000;
+/// The probes' window holds the effects of finished work for this long.
+const BUSY_AFTER_MS: u64 = 10_000;
+/// etcd is asked for its status once a second.
+const ETCD_ANSWER_MS: u64 = 1_500;
+
+/// Since when a condition has held.
+#[derive(Debug, Default)]
+struct Since(Option<u64>);
+
+impl Since {
+    /// For how long it has held: at least 1, or 0 if it does not.
+    fn update(&mut self, holds: bool, now_ms: u64) -> u64 {
+        self.0 = holds.then(|| self.0.unwrap_or(now_ms));
+        self.0.map_or(0, |since_ms| now_ms - since_ms + 1)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Observer {
+    agent: Since,
+    khavip: Since,
+    etcd: Since,
+    api: Since,
+    vip: Since,
+    /// By host ID.
+    api_failing: BTreeMap<u64, Since>,
+    busy_until_ms: u64,
+}
+
+impl Observer {
+    pub(super) fn observe(
+        &mut self,
+        agent: &Agent,
+        member: &Member,
+        state: &ClusterState,
+        now_ms: u64,
+    ) -> Observation {
+        let own_id = member.cluster.record.host_id;
+        let own = state.host_by_id(own_id);
+        let vip = member.views.vip.borrow().fact.clone().unwrap_or_default();
+        let (etcd, answered_ms) = {
+            let view = member.views.etcd.borrow();
+            (view.health.clone(), view.answered_ms)
+        };
+        let server = agent
+            .processes
+            .facts()
+            .remove(&ComponentName::KubeApiserver);
+        let server_ms = server
+            .filter(|server| server.running)
+            .map(|server| now_ms.saturating_sub(server.started_at_ms));
+        let is_healthy = own.and_then(|own| backend_health(&vip, own)) == Some(true);
+        if is_busy(member, state) {
+            self.busy_until_ms = now_ms + BUSY_AFTER_MS;
+        }
+        let mut suspect_data = suspects(member);
+        // etcd's alarm does not say which member is right, so all are in doubt until they are compared.
+        if suspect_data.is_empty() && etcd.as_ref().is_some_and(|etcd| etcd.has_alarm(CORRUPT)) {
+            suspect_data = state
+                .hosts
+                .values()
+                .map(|host| host.id)
+                .collect::<BTreeSet<_>>();
+        }
+        let links = self.links(member, state, &vip, now_ms);
+        let measured = member.health.measurements();
+        Observation {
+            host_id: own_id,
+            made_ms: now_ms,
+            up: Uptimes {
+                agent_ms: self.agent.update(true, now_ms),
+                khavip_ms: self.khavip.update(vip.ready, now_ms),
+                etcd_ms: self.etcd.update(
+                    etcd.is_some() && now_ms <= answered_ms + ETCD_ANSWER_MS,
+                    now_ms,
+                ),
+                api_ms: self.api.update(is_healthy, now_ms),
+                vip_ms: self.vip.update(vip.holding, now_ms),
+            },
+            links,
+            disk: measured.disk.as_ref().map(|disk| disk.timing(now_ms)),
+            cpu: None,
+            api: server_ms.map(|_| measured.api.timing(now_ms)),
+            busy: now_ms < self.busy_until_ms,
+            starting: server_ms.is_some_and(|ms| ms < STARTING_MS),
+            gateway: measured.gateway.clone(),
+            etcd: etcd.map(|etcd| EtcdFact {
+                is_leader: etcd.is_leader,
+                has_leader: etcd.has_leader,
+                term: etcd.term,
+            }),
+            runs_api: (server_ms.is_some() || is_healthy)
+                && !agent.shutting_down.load(Ordering::Relaxed),
+            can_hold_vip: vip.fit && vip.ready,
+            stopped_holders: measured.stopped_holders.values().cloned().collect(),
+            suspect_data,
+        }
+    }
+
+    fn links(
+        &mut self,
+        member: &Member,
+        state: &ClusterState,
+        vip: &VipFact,
+        now_ms: u64,
+    ) -> BTreeMap<u64, LinkFact> {
+        let own = state.host_by_id(member.cluster.record.host_id);
+        // If no backend passes, the checks themselves may be wrong. A witness need not reach the API servers.
+        let checks_work = own.is_some_and(|own| own.role == Role::ControlPlane)
+            && vip.backends.iter().any(|(_, healthy)| *healthy);
+        let measured = member.health.measurements();
+        self.api_failing
+            .retain(|id, _| measured.links.contains_key(id));
+        let since =
+            |since_ms: Option<u64>| since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+        let mut links = BTreeMap::new();
+        for (id, link) in &measured.links {
+            let is_healthy = state
+                .host_by_id(*id)
+                .and_then(|peer| backend_health(vip, peer));
+            let api_failing = self.api_failing.entry(*id).or_default();
+            let datagrams = vip.measured.peers.iter().find(|peer| peer.host_id == *id);
+            let vip_failing = measured.vip_failing.filter(|(holder, _)| holder == id);
+            let fact = LinkFact {
+                timing: link.agent.timing(now_ms),
+                small_pass: link.small_pass,
+                largest_packet: link.largest_packet,
+                etcd_failing_ms: since(link.etcd_failing_since_ms),
+                api_failing_ms: api_failing
+                    .update(checks_work && is_healthy == Some(false), now_ms),
+                vip_failing_ms: since(vip_failing.map(|(_, since_ms)| since_ms)),
+                lease_silent_ms: datagrams
+                    .filter(|_| vip.ready)
+                    .map(|peer| peer.silent_ms.into()),
+            };
+            links.insert(*id, fact);
+        }
+        links
+    }
+}
+
+/// Whether this host's balancer finds an API server on `host` healthy; `None` if it has no backend there.
+fn backend_health(vip: &VipFact, host: &Host) -> Option<bool> {
+    let is_there = |name: &String| {
+        *name == host.name
+            || name
+                .parse()
+                .is_ok_and(|backend: SocketAddr| backend.ip() == host.address)
+    };
+    let backends = vip.backends.iter().filter(|(name, _)| is_there(name));
+    backends.map(|(_, healthy)| *healthy).max()
+}
+
+/// Whether khactl itself loads this host's disk, CPU or network.
+fn is_busy(member: &Member, state: &ClusterState) -> bool {
+    let mut running = state.running_operations();
+    member.cluster.own_load.is_active()
+        || state.host_in_turn() == Some(member.cluster.record.host_id)
+        || running.any(|(_, operation)| matches!(operation.kind, Join | Recover | Repair | Restore))
+}

@@ -1,0 +1,177 @@
+//! What this host's probes have measured, the observations of all members, and their assessment.
+
+use khactl_model::health::{GatewayFact, Observation};
+use khactl_plan::health::{FRESH_MS, Health, Observations, Samples};
+use khactl_proto::v1;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+
+/// Several times the size of an observation of seven hosts.
+const OBSERVATION_BYTES_MAX: usize = 32 * 1024;
+
+#[derive(Debug, Default)]
+pub struct HealthView {
+    measurements: Mutex<Measurements>,
+    heard: Mutex<BTreeMap<u64, Heard>>,
+    pub assessment: watch::Sender<Arc<Health>>,
+}
+
+/// Each probe writes its own field. Times are milliseconds of CLOCK_BOOTTIME.
+#[derive(Debug, Default)]
+pub struct Measurements {
+    /// By host ID.
+    pub links: BTreeMap<u64, Link>,
+    pub disk: Option<Samples>,
+    pub api: Samples,
+    pub gateway: Option<GatewayFact>,
+    /// The holder that has stopped accepting connections to the VIP, and since when.
+    pub vip_failing: Option<(u64, u64)>,
+    /// The last holder identity of each controller that was stopped because this host is impaired.
+    pub stopped_holders: BTreeMap<khactl_model::component::ComponentName, String>,
+    /// Until then a fault may be starting or ending, so probes and observations are more frequent.
+    pub hurry_until_ms: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct Link {
+    pub agent: Samples,
+    pub small_pass: bool,
+    pub largest_packet: Option<u16>,
+    pub etcd_failing_since_ms: Option<u64>,
+}
+
+/// Work of khactl's own that loads the host, such as a backup. It excuses slow probes.
+#[derive(Debug, Default)]
+pub struct OwnLoad(Arc<()>);
+
+impl OwnLoad {
+    /// The work lasts until the result is dropped.
+    #[must_use]
+    pub fn begin(&self) -> Arc<()> {
+        Arc::clone(&self.0)
+    }
+
+    pub fn is_active(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+}
+
+#[derive(Debug)]
+struct Heard {
+    observation: Arc<Observation>,
+    /// As its host encoded it, with the fields that only a newer agent knows.
+    json: String,
+    /// When it was made, by this host's clock.
+    at_ms: u64,
+}
+
+impl HealthView {
+    pub fn measurements(&self) -> MutexGuard<'_, Measurements> {
+        self.measurements
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn heard(&self) -> MutexGuard<'_, BTreeMap<u64, Heard>> {
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The latest assessment.
+    pub fn current(&self) -> Arc<Health> {
+        Arc::clone(&self.assessment.borrow())
+    }
+
+    /// Stores this host's own observation, and returns those of all hosts.
+    pub fn observe(&self, own: Observation) -> Observations {
+        let (now_ms, mut heard) = (own.made_ms, self.heard());
+        let entry = Heard {
+            json: serde_json::to_string(&own).expect("its keys are numbers and strings"),
+            observation: Arc::new(own),
+            at_ms: now_ms,
+        };
+        heard.insert(entry.observation.host_id, entry);
+        heard.retain(|_, known| now_ms.saturating_sub(known.at_ms) <= 2 * FRESH_MS);
+        let aged = |known: &Heard| {
+            (
+                Arc::clone(&known.observation),
+                now_ms.saturating_sub(known.at_ms),
+            )
+        };
+        heard.iter().map(|(id, known)| (*id, aged(known))).collect()
+    }
+
+    /// The observations to pass on to a peer.
+    pub fn for_peer(&self, peer_id: u64, now_ms: u64) -> Vec<v1::Observed> {
+        let heard = self.heard();
+        let others = heard.iter().filter(|(id, _)| **id != peer_id);
+        others
+            .map(|(id, known)| v1::Observed {
+                host_id: *id,
+                made_ms: known.observation.made_ms,
+                age_ms: now_ms.saturating_sub(known.at_ms),
+                json: known.json.clone(),
+            })
+            .filter(|observed| observed.age_ms <= FRESH_MS)
+            .collect()
+    }
+
+    /// Keeps those of a peer's observations that are newer than the known ones. Their ages count from `as_of_ms`.
+    pub fn learn(&self, observed: Vec<v1::Observed>, own_id: u64, as_of_ms: u64) {
+        let mut heard = self.heard();
+        for observed in observed.into_iter().take(khactl_model::state::HOSTS_MAX) {
+            let at_ms = as_of_ms.saturating_sub(observed.age_ms);
+            // Time in transit is not counted, so a copy of a known observation would make a dead host seem alive. A host's clock
+            // restarts when it boots, and then only the ages can be compared.
+            let is_known = heard.get(&observed.host_id).is_some_and(|known| {
+                let older_by_ms = known.observation.made_ms.checked_sub(observed.made_ms);
+                older_by_ms.is_some_and(|ms| ms <= 4 * FRESH_MS || at_ms <= known.at_ms)
+            });
+            if is_known || observed.host_id == own_id || observed.json.len() > OBSERVATION_BYTES_MAX
+            {
+                continue;
+            }
+            if let Ok(observation) = serde_json::from_str::<Observation>(&observed.json)
+                && (observation.host_id, observation.made_ms)
+                    == (observed.host_id, observed.made_ms)
+            {
+                let entry = Heard {
+                    observation: Arc::new(observation),
+                    json: observed.json,
+                    at_ms,
+                };
+                heard.insert(observed.host_id, entry);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn made(host_id: u64, made_ms: u64) -> Observation {
+        Observation {
+            host_id,
+            made_ms,
+            ..Observation::default()
+        }
+    }
+
+    #[test]
+    fn an_observation_is_passed_on_and_never_gets_younger() {
+        let [first, second, third] = [(); 3].map(|()| HealthView::default());
+        first.observe(made(1, 90_000));
+        second.learn(first.for_peer(2, 90_200), 2, 5_000);
+        third.learn(second.for_peer(3, 5_300), 3, 70_000);
+        assert_eq!(third.observe(made(3, 70_000))[&1].1, 500);
+        // It comes back late.
+        second.learn(third.for_peer(2, 70_000), 2, 7_000);
+        assert_eq!(second.observe(made(2, 7_000))[&1].1, 2_200);
+        // The first host has booted.
+        let booted = HealthView::default();
+        booted.observe(made(1, 4_000));
+        second.learn(booted.for_peer(2, 4_000), 2, 8_000);
+        assert_eq!(second.observe(made(2, 8_000))[&1].0.made_ms, 4_000);
+    }
+}

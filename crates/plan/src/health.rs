@@ -1,0 +1,171 @@
+//! The one assessment of half-broken hosts and links (docs/impaired.md). Every member computes it from the observations of all
+//! members, and gives up its own roles, so no step needs a leader, a log entry or a file.
+//!
+//! ```text
+//! samples ──► observations ──► findings ──► marks ──► Health ──► roles, report
+//!             (exchanged)      (right now)  (over time)
+//! ```
+
+mod fault;
+mod findings;
+mod marks;
+mod pacing;
+mod report;
+mod roles;
+mod samples;
+
+use khactl_model::health::Observation;
+use khactl_model::spec::{ImpairedHosts, ValidSpec};
+use khactl_model::state::{ClusterState, Role};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub use fault::{Cause, ClientFault, LinkFault, Port, Slowness, Traffic};
+pub use marks::Mark;
+pub use pacing::Pacing;
+pub use report::describe;
+pub use roles::Handover;
+pub use samples::Samples;
+
+use findings::Seen;
+use marks::Marks;
+
+/// The feature level from which roles move automatically.
+pub const MOVES_LEVEL: u32 = 3;
+/// A host counts as absent once its observation is older. Observations are made twice a second, and each hop adds up to a second.
+pub const FRESH_MS: u64 = 3_500;
+
+/// The newest observation of each host, with its age in milliseconds.
+pub type Observations = BTreeMap<u64, (Arc<Observation>, u64)>;
+
+/// The result of an assessment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Health {
+    /// Roles and traffic move. Otherwise khactl only reports.
+    pub acts: bool,
+    /// The hosts that are much worse than the others.
+    pub hosts: BTreeMap<u64, Mark<Cause>>,
+    /// Those of them that are avoided: at most a minority, and never the last API server.
+    pub impaired: BTreeSet<u64>,
+    /// The bad links, by the lower and the higher host ID.
+    pub links: BTreeMap<(u64, u64), Mark<LinkFault>>,
+    /// The hosts on which clients could not reach the VIP.
+    pub clients: BTreeMap<u64, Mark<ClientFault>>,
+    /// A link has just been found bad. It may turn out to be the same host's fault as another one.
+    pub is_pending: bool,
+    /// Only the fresh ones.
+    pub observations: Observations,
+}
+
+/// The memory of the assessment. A restarted agent begins without any, and finds a lasting fault again within seconds.
+#[derive(Debug, Clone, Default)]
+pub struct Assessor {
+    /// Since when each host has been heard from without a break.
+    present_since_ms: BTreeMap<u64, u64>,
+    hosts: Marks<u64, Cause>,
+    links: Marks<(u64, u64), LinkFault>,
+    clients: Marks<u64, ClientFault>,
+}
+
+impl Assessor {
+    /// Call it at least twice a second. `now_ms` is of CLOCK_BOOTTIME.
+    pub fn assess(
+        &mut self,
+        state: &ClusterState,
+        spec: &ValidSpec,
+        mut observations: Observations,
+        now_ms: u64,
+    ) -> Health {
+        observations
+            .retain(|id, (_, age_ms)| *age_ms <= FRESH_MS && state.host_by_id(*id).is_some());
+        self.present_since_ms
+            .retain(|id, _| observations.contains_key(id));
+        let mut seen = Vec::new();
+        for (id, (observation, age_ms)) in &observations {
+            let since_ms = *self.present_since_ms.entry(*id).or_insert(now_ms);
+            seen.push(Seen {
+                observation,
+                age_ms: *age_ms,
+                present_ms: now_ms.saturating_sub(since_ms),
+                is_witness: state
+                    .host_by_id(*id)
+                    .is_some_and(|host| host.role == Role::Witness),
+            });
+        }
+        let links = findings::links(&seen, spec.vip.lease_ms());
+        let mut health = Health {
+            acts: state.feature_level >= MOVES_LEVEL
+                && spec.failover.impaired_hosts == ImpairedHosts::Avoid,
+            hosts: self.hosts.update(findings::hosts(&seen, &links), now_ms),
+            clients: self
+                .clients
+                .update(findings::clients(&seen, &links), now_ms),
+            links: self.links.update(links, now_ms),
+            is_pending: self.links.is_pending(),
+            impaired: BTreeSet::new(),
+            observations,
+        };
+        let is_member = |id: &u64| state.host_by_id(*id).is_some();
+        health.hosts.retain(|id, _| is_member(id));
+        health.clients.retain(|id, _| is_member(id));
+        health
+            .links
+            .retain(|(a, b), _| is_member(a) && is_member(b));
+        health.impaired = health.choose_impaired(state);
+        health
+    }
+}
+
+impl Health {
+    /// No observation and no fault.
+    pub fn none() -> &'static Self {
+        static NONE: Health = Health {
+            acts: false,
+            hosts: BTreeMap::new(),
+            impaired: BTreeSet::new(),
+            links: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            is_pending: false,
+            observations: BTreeMap::new(),
+        };
+        &NONE
+    }
+
+    pub fn observation(&self, host_id: u64) -> Option<&Observation> {
+        self.observations.get(&host_id).map(|(found, _)| &**found)
+    }
+
+    pub fn link(&self, a: u64, b: u64) -> Option<&Mark<LinkFault>> {
+        self.links.get(&(a.min(b), a.max(b)))
+    }
+
+    /// The cause, if the host is impaired and its fault has not ended.
+    pub fn active_cause(&self, host_id: u64) -> Option<&Cause> {
+        let mark = self.hosts.get(&host_id)?;
+        (mark.is_active && self.impaired.contains(&host_id)).then_some(&mark.fault)
+    }
+
+    /// If too many hosts look bad, the measurement is in doubt. Hosts whose fault has ended are then let go first.
+    fn choose_impaired(&self, state: &ClusterState) -> BTreeSet<u64> {
+        let minority = state.hosts.len().saturating_sub(1) / 2;
+        let servers = self
+            .observations
+            .values()
+            .filter(|(found, _)| found.runs_api);
+        let servers: Vec<u64> = servers.map(|(found, _)| found.host_id).collect();
+        let marked = |only_active: bool| -> BTreeSet<u64> {
+            let hosts = self.hosts.iter();
+            hosts
+                .filter(|(_, mark)| mark.is_active || !only_active)
+                .map(|(id, _)| *id)
+                .collect()
+        };
+        [marked(false), marked(true)]
+            .into_iter()
+            .find(|hosts| {
+                hosts.len() <= minority
+                    && (servers.is_empty() || servers.iter().any(|id| !hosts.contains(id)))
+            })
+            .unwrap_or_default()
+    }
+}

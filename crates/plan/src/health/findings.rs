@@ -1,0 +1,369 @@
+//! What the observations show right now. All thresholds are here.
+//!
+//! Something is slow only if it is bad in absolute terms and much worse than its peers. Something is unreachable only if its own host
+//! says that it was up during the same seconds, so that a restart or a dead host is never taken for a bad link.
+
+use khactl_model::health::{LinkFact, Observation, Timing};
+use std::collections::BTreeMap;
+
+use super::fault::{Cause, ClientFault, LinkFault, Port, Slowness};
+use super::marks::Finding;
+use super::samples::WINDOW_MS;
+
+/// For how long a port must have failed while it was open.
+const AGENT_FAILING_MS: u64 = 1_500;
+const ETCD_FAILING_MS: u64 = 2_500;
+/// These are read from khavip once a second.
+const KHAVIP_FAILING_MS: u64 = 3_000;
+const GATEWAY_SILENT_MS: u64 = 2_000;
+const VIP_FAILING_MS: u64 = 2_000;
+/// Each member of the lease sends a datagram at least once a second.
+const LEASE_HEARD_MS: u64 = 1_500;
+
+/// The limits of a median. That of a round trip is a fifth of the VIP's lease if that is more.
+const ROUND_TRIP_US: u32 = 50_000;
+const DISK_US: u32 = 40_000;
+const CPU_US: u32 = 25_000;
+const API_US: u32 = 250_000;
+const PROBES_MIN: u32 = 3;
+/// How many late probes in the window are a fault, and their least total time.
+const LATE_MIN: (u32, u32) = (3, 1_500);
+const STUCK_MS: u64 = 3_000;
+/// A backup can hold up other writes for seconds.
+const STUCK_BUSY_MS: u64 = 10_000;
+/// "Much worse".
+const FACTOR: u32 = 4;
+
+pub(super) type Links = BTreeMap<(u64, u64), Finding<LinkFault>>;
+
+/// A host with a fresh observation.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Seen<'a> {
+    pub(super) observation: &'a Observation,
+    pub(super) age_ms: u64,
+    /// For how long it has been heard from without a break.
+    pub(super) present_ms: u64,
+    pub(super) is_witness: bool,
+}
+
+impl<'a> Seen<'a> {
+    fn id(&self) -> u64 {
+        self.observation.host_id
+    }
+
+    fn link(&self, to: &Self) -> Option<&'a LinkFact> {
+        self.observation.links.get(&to.id())
+    }
+
+    /// For how long two conditions held together, each of which had lasted so long when its host made its observation.
+    fn overlap_ms(&self, own_ms: u64, other: &Self, other_ms: u64) -> u64 {
+        let began_ago = |host: &Self, ms: u64| host.age_ms.saturating_add(ms).min(host.present_ms);
+        let began_ago_ms = began_ago(self, own_ms).min(began_ago(other, other_ms));
+        began_ago_ms.saturating_sub(self.age_ms.max(other.age_ms))
+    }
+}
+
+fn sudden<T>(fault: T) -> Finding<T> {
+    Finding {
+        fault,
+        is_gradual: false,
+        is_excused: false,
+    }
+}
+
+fn gradual<T>(fault: T, is_excused: bool) -> Finding<T> {
+    Finding {
+        fault,
+        is_gradual: true,
+        is_excused,
+    }
+}
+
+fn stalls(timing: &Timing) -> bool {
+    timing.late >= LATE_MIN.0 && timing.late_ms >= LATE_MIN.1
+}
+
+pub(super) fn hears_lease(link: &LinkFact) -> bool {
+    link.lease_silent_ms.is_some_and(|ms| ms < LEASE_HEARD_MS)
+}
+
+pub(super) fn late_percent(timing: &Timing) -> Option<u8> {
+    let percent = timing.late.saturating_mul(100).checked_div(timing.probes)?;
+    u8::try_from(percent).ok()
+}
+
+/// Each pair once, the lower ID first.
+fn pairs<'s, 'a>(seen: &'s [Seen<'a>]) -> impl Iterator<Item = (&'s Seen<'a>, &'s Seen<'a>)> {
+    let hosts = seen.iter().enumerate();
+    hosts.flat_map(move |(at, a)| seen[at + 1..].iter().map(move |b| (a, b)))
+}
+
+/// `seen` is ordered by ID.
+pub(super) fn links(seen: &[Seen<'_>], lease_ms: u32) -> Links {
+    let timed: Vec<_> = pairs(seen)
+        .filter_map(|(a, b)| Some((a, b, round_trips(a, b)?)))
+        .collect();
+    let limit_us = ROUND_TRIP_US.max(lease_ms.saturating_mul(200));
+    let find = |(a, b): (&Seen<'_>, &Seen<'_>)| {
+        let key = (a.id(), b.id());
+        if let Some(fault) = unreachable(a, b) {
+            return Some((key, sudden(fault)));
+        }
+        let own = round_trips(a, b)?;
+        let others = timed.iter().filter(|(c, d, _)| (c.id(), d.id()) != key);
+        // The distance of a witness is no fault, so its links are compared only with each other.
+        let witness = [a, b].into_iter().find(|end| end.is_witness).map(Seen::id);
+        let usual_us = others
+            .clone()
+            .filter(|(c, d, _)| witness.is_none_or(|id| id == c.id() || id == d.id()))
+            .map(|(.., timing)| timing.median_us)
+            .min();
+        let is_slow = usual_us.is_some_and(|usual_us| {
+            own.median_us
+                >= match witness {
+                    Some(_) => usual_us.saturating_add(limit_us.max(usual_us / 2)),
+                    None => limit_us.max(usual_us.saturating_mul(FACTOR)),
+                }
+        });
+        // The window of a host that has just returned still holds its absence.
+        let is_settled = a.present_ms.min(b.present_ms) > WINDOW_MS;
+        let is_lossy = is_settled
+            && stalls(&own)
+            && others
+                .map(|(.., timing)| timing.late_ms)
+                .any(|late_ms| late_ms <= own.late_ms / FACTOR);
+        let fault = if is_lossy {
+            LinkFault::Lossy {
+                percent: late_percent(&own)?,
+            }
+        } else if is_slow {
+            LinkFault::Slow {
+                median_us: own.median_us,
+            }
+        } else {
+            return None;
+        };
+        Some((
+            key,
+            gradual(fault, a.observation.busy || b.observation.busy),
+        ))
+    };
+    pairs(seen).filter_map(find).collect()
+}
+
+/// Both ends measure the same round trips. The better figures count, so that both must agree.
+fn round_trips(a: &Seen<'_>, b: &Seen<'_>) -> Option<Timing> {
+    let (there, back) = (a.link(b)?.timing, b.link(a)?.timing);
+    let cleaner = if there.late_ms <= back.late_ms {
+        there
+    } else {
+        back
+    };
+    (there.probes.min(back.probes) >= PROBES_MIN).then_some(Timing {
+        median_us: there.median_us.min(back.median_us),
+        ..cleaner
+    })
+}
+
+fn unreachable(a: &Seen<'_>, b: &Seen<'_>) -> Option<LinkFault> {
+    let directions = || {
+        [(a, b), (b, a)]
+            .into_iter()
+            .filter_map(|(from, to)| Some((from, from.link(to)?, to)))
+    };
+    let failing_ms = |port: Port, from: &Seen<'_>, link: &LinkFact, to: &Seen<'_>| {
+        let up = &to.observation.up;
+        let (own_ms, open_ms) = match port {
+            Port::Agent => (link.timing.failing_ms, up.agent_ms),
+            Port::Lease => (link.lease_silent_ms.unwrap_or(0), up.khavip_ms),
+            Port::Etcd => (link.etcd_failing_ms, up.etcd_ms),
+            Port::Api => (link.api_failing_ms, up.api_ms),
+        };
+        from.overlap_ms(own_ms, to, open_ms)
+    };
+    let fails = |port: Port, limit_ms: u64| {
+        directions().any(|(from, link, to)| failing_ms(port, from, link, to) >= limit_ms)
+    };
+    if fails(Port::Agent, AGENT_FAILING_MS) {
+        if directions().any(|(_, link, _)| link.small_pass) {
+            let largest = directions().filter_map(|(_, link, _)| link.largest_packet);
+            return Some(LinkFault::LargePackets(largest.min()));
+        }
+        if !(fails(Port::Agent, KHAVIP_FAILING_MS)
+            && directions().all(|(_, link, _)| hears_lease(link)))
+        {
+            return Some(LinkFault::Down);
+        }
+    }
+    let limits = [
+        (Port::Agent, AGENT_FAILING_MS),
+        (Port::Lease, KHAVIP_FAILING_MS),
+        (Port::Etcd, ETCD_FAILING_MS),
+        (Port::Api, KHAVIP_FAILING_MS),
+    ];
+    let blocked = limits.into_iter().filter(|(port, ms)| fails(*port, *ms));
+    let ports: Vec<Port> = blocked.map(|(port, _)| port).collect();
+    (!ports.is_empty()).then_some(LinkFault::Blocked(ports))
+}
+
+fn link_of<'l>(links: &'l Links, a: &Seen<'_>, b: &Seen<'_>) -> Option<&'l Finding<LinkFault>> {
+    links.get(&(a.id().min(b.id()), a.id().max(b.id())))
+}
+
+pub(super) fn hosts(seen: &[Seen<'_>], links: &Links) -> BTreeMap<u64, Finding<Cause>> {
+    let find = |host: &Seen<'_>| {
+        let others: Vec<Seen<'_>> = seen
+            .iter()
+            .filter(|other| other.id() != host.id())
+            .copied()
+            .collect();
+        Some((host.id(), cause(host, &others, links)?))
+    };
+    seen.iter().filter_map(find).collect()
+}
+
+fn cause(host: &Seen<'_>, others: &[Seen<'_>], links: &Links) -> Option<Finding<Cause>> {
+    let own = host.observation;
+    if let Some(stuck) = stuck_disk(host, others) {
+        return Some(sudden(Cause::Disk(stuck)));
+    }
+    let network = network(host, others, links);
+    if network.as_ref().is_some_and(|found| !found.is_gradual) {
+        return network;
+    }
+    let is_excused = own.busy || own.starting;
+    // A slow CPU delays every other probe too.
+    let cpu_us = own.cpu.map_or(0, |cpu| cpu.median_us);
+    let disk = slowness(host, others, |found| found.disk, DISK_US)
+        .map(|slowness| gradual(Cause::Disk(slowness), own.busy));
+    let cpu = slowness(host, others, |found| found.cpu, CPU_US)
+        .map(|slowness| gradual(Cause::Cpu(slowness), is_excused));
+    let is_only_disk = own
+        .disk
+        .is_some_and(|disk| disk.median_us / FACTOR > cpu_us);
+    // A bad link to etcd's leader slows the API server, and is not this host's fault.
+    let has_good_links = others
+        .iter()
+        .all(|other| link_of(links, host, other).is_none());
+    let api = slowness(host, others, |found| found.api, API_US)
+        .filter(|found| has_good_links && matches!(found, Slowness::Slow { .. }))
+        .map(|slowness| gradual(Cause::ApiServer(slowness), is_excused));
+    let local = if is_only_disk {
+        disk.or(cpu)
+    } else {
+        cpu.or(disk)
+    };
+    local.or(network).or(api)
+}
+
+/// A bad link blames neither end, unless one end is bad toward all other hosts, and two of those reach each other well.
+fn network(host: &Seen<'_>, others: &[Seen<'_>], links: &Links) -> Option<Finding<Cause>> {
+    let own: Option<Vec<_>> = others
+        .iter()
+        .map(|other| link_of(links, host, other))
+        .collect();
+    let own = own.filter(|_| pairs(others).any(|(a, b)| link_of(links, a, b).is_none()))?;
+    let unmeasured = |found: &&&Finding<LinkFault>| found.fault == LinkFault::LargePackets(None);
+    let first = own
+        .iter()
+        .min_by_key(|found| (found.is_gradual, unmeasured(found)))?;
+    Some(Finding {
+        fault: Cause::Network(first.fault.clone()),
+        is_gradual: own.iter().any(|found| found.is_gradual),
+        is_excused: own.iter().any(|found| found.is_excused),
+    })
+}
+
+/// The figure that at least half of the other hosts reach or beat.
+fn usual<T: Ord>(figures: impl Iterator<Item = T>) -> Option<T> {
+    let mut figures: Vec<T> = figures.collect();
+    figures.sort_unstable();
+    let middle = figures.len().checked_sub(1)? / 2;
+    figures.into_iter().nth(middle)
+}
+
+fn stuck_disk(host: &Seen<'_>, others: &[Seen<'_>]) -> Option<Slowness> {
+    let ms = host.observation.disk?.failing_ms.min(host.present_ms);
+    let limit_ms = if host.observation.busy {
+        STUCK_BUSY_MS
+    } else {
+        STUCK_MS
+    };
+    // Storage that all hosts share stalls for all, but their observations are of different moments.
+    let at_worst = |other: &Seen<'_>| {
+        let disk = other.observation.disk?;
+        Some(
+            disk.failing_ms
+                .saturating_add(other.age_ms + u64::from(disk.late_ms)),
+        )
+    };
+    let usual_ms = usual(others.iter().filter_map(at_worst))?;
+    (ms >= limit_ms && ms / 3 >= usual_ms).then_some(Slowness::Stuck { ms })
+}
+
+fn slowness(
+    host: &Seen<'_>,
+    others: &[Seen<'_>],
+    timing: impl Fn(&Observation) -> Option<Timing>,
+    limit_us: u32,
+) -> Option<Slowness> {
+    let measured =
+        |of: &Seen<'_>| timing(of.observation).filter(|found| found.probes >= PROBES_MIN);
+    let own = measured(host)?;
+    let usual_us = usual(
+        others
+            .iter()
+            .filter_map(measured)
+            .map(|found| found.median_us),
+    )?;
+    let usual_late_ms = usual(
+        others
+            .iter()
+            .filter_map(measured)
+            .map(|found| found.late_ms),
+    )?;
+    if own.median_us >= limit_us.max(usual_us.saturating_mul(FACTOR)) {
+        return Some(Slowness::Slow {
+            median_us: own.median_us,
+            usual_us,
+        });
+    }
+    let stalls_alone = own.late_ms / FACTOR >= usual_late_ms && usual_us < limit_us;
+    (stalls(&own) && stalls_alone).then_some(Slowness::Stalls {
+        count: own.late,
+        total_ms: own.late_ms,
+    })
+}
+
+pub(super) fn clients(seen: &[Seen<'_>], links: &Links) -> BTreeMap<u64, Finding<ClientFault>> {
+    let find = |host: &Seen<'_>| {
+        let others = || {
+            seen.iter()
+                .filter(|other| other.id() != host.id() && !other.is_witness)
+        };
+        if let Some(own) = &host.observation.gateway {
+            let answered = |other: &Seen<'_>| {
+                let answering_ms = other
+                    .observation
+                    .gateway
+                    .as_ref()
+                    .map_or(0, |found| found.answering_ms);
+                host.overlap_ms(own.silent_ms, other, answering_ms) >= GATEWAY_SILENT_MS
+            };
+            if others().any(answered) {
+                return Some((
+                    host.id(),
+                    sudden(ClientFault::Gateway(own.addresses.clone())),
+                ));
+            }
+        }
+        let is_refused = |other: &Seen<'_>| {
+            let failing_ms = other.link(host).map_or(0, |link| link.vip_failing_ms);
+            link_of(links, host, other).is_none()
+                && other.overlap_ms(failing_ms, host, host.observation.up.vip_ms) >= VIP_FAILING_MS
+        };
+        (others().next().is_some() && others().all(is_refused))
+            .then(|| (host.id(), sudden(ClientFault::VipBlocked)))
+    };
+    seen.iter().filter_map(find).collect()
+}
