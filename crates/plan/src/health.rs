@@ -53,6 +53,8 @@ pub struct Health {
     pub clients: BTreeMap<u64, Mark<ClientFault>>,
     /// A link has just been found bad. It may turn out to be the same host's fault as another one.
     pub is_pending: bool,
+    /// The hosts with a finding that is not confirmed yet. They get no role, because they may be about to give it up.
+    pub pending_hosts: BTreeSet<u64>,
     /// Only the fresh ones.
     pub observations: Observations,
 }
@@ -65,6 +67,7 @@ pub struct Assessor {
     hosts: Marks<u64, Cause>,
     links: Marks<(u64, u64), LinkFault>,
     clients: Marks<u64, ClientFault>,
+    impaired: BTreeSet<u64>,
 }
 
 impl Assessor {
@@ -101,7 +104,8 @@ impl Assessor {
                 .clients
                 .update(findings::clients(&seen, &links), now_ms),
             links: self.links.update(links, now_ms),
-            is_pending: self.links.is_pending(),
+            is_pending: !self.links.pending().is_empty(),
+            pending_hosts: self.hosts.pending().clone(),
             impaired: BTreeSet::new(),
             observations,
         };
@@ -111,8 +115,37 @@ impl Assessor {
         health
             .links
             .retain(|(a, b), _| is_member(a) && is_member(b));
-        health.impaired = health.choose_impaired(state);
+        self.impaired = self.choose_impaired(&health, state, now_ms);
+        health.impaired.clone_from(&self.impaired);
         health
+    }
+
+    /// If too many hosts look bad, those whose fault has ended are let go. If that is not enough, the measurement is in doubt, and
+    /// nothing changes.
+    fn choose_impaired(&self, health: &Health, state: &ClusterState, now_ms: u64) -> BTreeSet<u64> {
+        let minority = state.hosts.len().saturating_sub(1) / 2;
+        let observations = health.observations.iter();
+        let servers: BTreeSet<u64> = observations
+            .filter(|(_, (found, _))| found.runs_api)
+            .map(|(id, _)| *id)
+            .collect();
+        let can_spare = |hosts: &BTreeSet<u64>| {
+            hosts.len() <= minority && (servers.is_empty() || !servers.is_subset(hosts))
+        };
+        let marked: BTreeSet<u64> = health.hosts.keys().copied().collect();
+        let recent = &self.hosts.recent(now_ms) & &marked;
+        let before = &self.impaired & &marked;
+        if can_spare(&(&marked | self.hosts.pending())) {
+            marked
+        } else if can_spare(&(&recent | self.hosts.pending()))
+            && recent.iter().any(|id| health.hosts[id].is_active)
+        {
+            recent
+        } else if can_spare(&before) {
+            before
+        } else {
+            BTreeSet::new()
+        }
     }
 }
 
@@ -126,6 +159,7 @@ impl Health {
             links: BTreeMap::new(),
             clients: BTreeMap::new(),
             is_pending: false,
+            pending_hosts: BTreeSet::new(),
             observations: BTreeMap::new(),
         };
         &NONE
@@ -143,29 +177,5 @@ impl Health {
     pub fn active_cause(&self, host_id: u64) -> Option<&Cause> {
         let mark = self.hosts.get(&host_id)?;
         (mark.is_active && self.impaired.contains(&host_id)).then_some(&mark.fault)
-    }
-
-    /// If too many hosts look bad, the measurement is in doubt. Hosts whose fault has ended are then let go first.
-    fn choose_impaired(&self, state: &ClusterState) -> BTreeSet<u64> {
-        let minority = state.hosts.len().saturating_sub(1) / 2;
-        let servers = self
-            .observations
-            .values()
-            .filter(|(found, _)| found.runs_api);
-        let servers: Vec<u64> = servers.map(|(found, _)| found.host_id).collect();
-        let marked = |only_active: bool| -> BTreeSet<u64> {
-            let hosts = self.hosts.iter();
-            hosts
-                .filter(|(_, mark)| mark.is_active || !only_active)
-                .map(|(id, _)| *id)
-                .collect()
-        };
-        [marked(false), marked(true)]
-            .into_iter()
-            .find(|hosts| {
-                hosts.len() <= minority
-                    && (servers.is_empty() || servers.iter().any(|id| !hosts.contains(id)))
-            })
-            .unwrap_or_default()
     }
 }

@@ -171,14 +171,20 @@ fn long_two_data_hosts_and_a_distant_witness_lose_no_write_when_any_one_is_lost(
     let holder = cluster.holder();
     make_etcd_leader(&cluster, if holder == "cp1" { "cp2" } else { "cp1" });
     cluster.lab().cut_pair("cp1", "cp2").unwrap();
-    until("the holder has no healthy API server", SOON, || {
-        (!cluster.vip_status(&holder)?.lease?.fit).then_some(())
+    until("the witness leads etcd", SOON, || {
+        let status = cluster.status(WITNESS)?;
+        let mut members = status.etcd.iter().filter(|member| member.host == WITNESS);
+        members
+            .any(|member| {
+                member
+                    .health
+                    .as_ref()
+                    .is_some_and(|health| health.is_leader)
+            })
+            .then_some(())
     });
-    cluster.step("the holder is switched off, as docs/sites.md advises");
-    cluster.host(&holder).kill().unwrap();
     writer.await_writes(WRITES);
     cluster.lab().heal_all().unwrap();
-    cluster.host(&holder).start().unwrap();
     cluster.await_ready(HOSTS);
 
     let (acknowledged, lost) = writer.verify(&cluster);

@@ -1,11 +1,11 @@
 //! Turns momentary findings into marks: a fault must last before it counts, and stays marked after it has ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// For a fault that is measured as a time without any answer, which has lasted for seconds already.
 const CONFIRM_MS: u64 = 700;
-/// For a fault that is measured as a median or a count.
-const CONFIRM_GRADUAL_MS: u64 = 2_000;
+/// For a fault that is measured as a median or a count. One that all hosts share shows on the last of them this much later.
+const CONFIRM_GRADUAL_MS: u64 = 3_500;
 /// A fault counts as ended once it has not been found for this long.
 const ACTIVE_MS: u64 = 1_000;
 /// A fault that returns after a longer break is a relapse.
@@ -50,7 +50,8 @@ pub(super) struct Marks<K, T> {
     /// Since when each has been found without a break.
     found_since_ms: BTreeMap<K, u64>,
     confirmed: BTreeMap<K, Confirmed<T>>,
-    is_pending: bool,
+    /// The findings of the last update that are not confirmed yet.
+    pending: BTreeSet<K>,
 }
 
 impl<K, T> Default for Marks<K, T> {
@@ -58,7 +59,7 @@ impl<K, T> Default for Marks<K, T> {
         Self {
             found_since_ms: BTreeMap::new(),
             confirmed: BTreeMap::new(),
-            is_pending: false,
+            pending: BTreeSet::new(),
         }
     }
 }
@@ -77,7 +78,7 @@ impl<K: Ord + Copy, T: Clone> Marks<K, T> {
             !finding.is_excused || known.is_some_and(|known| known.is_marked(now_ms))
         });
         self.found_since_ms.retain(|key, _| found.contains_key(key));
-        self.is_pending = false;
+        self.pending.clear();
         for (key, finding) in found {
             let since_ms = *self.found_since_ms.entry(key).or_insert(now_ms);
             let known = self.confirmed.get(&key);
@@ -87,7 +88,7 @@ impl<K: Ord + Copy, T: Clone> Marks<K, T> {
                 _ => CONFIRM_MS,
             };
             if ago(since_ms) < needed_ms {
-                self.is_pending = true;
+                self.pending.insert(key);
                 continue;
             }
             let relapses = known.map_or(0, |known| {
@@ -111,9 +112,17 @@ impl<K: Ord + Copy, T: Clone> Marks<K, T> {
             .collect()
     }
 
-    /// Whether the last update had a finding that is not confirmed yet.
-    pub(super) fn is_pending(&self) -> bool {
-        self.is_pending
+    pub(super) fn pending(&self) -> &BTreeSet<K> {
+        &self.pending
+    }
+
+    /// Those whose fault has been confirmed in the last few seconds.
+    pub(super) fn recent(&self, now_ms: u64) -> BTreeSet<K> {
+        let confirmed = self.confirmed.iter();
+        confirmed
+            .filter(|(_, known)| now_ms.saturating_sub(known.last_ms) <= BREAK_MS)
+            .map(|(key, _)| *key)
+            .collect()
     }
 }
 
@@ -140,12 +149,12 @@ mod tests {
     fn a_brief_or_excused_finding_sets_no_mark() {
         assert_eq!(marked(|s| s % 3 != 0, |_| false), [0_u64; 0]);
         assert_eq!(marked(|_| true, |_| true), [0_u64; 0]);
-        assert_eq!(marked(|_| true, |s| s > 5).len(), 298);
+        assert_eq!(marked(|_| true, |s| s > 5).len(), 296);
     }
 
     #[test]
     fn recovery_doubles_with_each_relapse() {
-        let expected: Vec<u64> = (2..19).chain(102..134).chain(202..264).collect();
+        let expected: Vec<u64> = (4..19).chain(104..134).chain(204..264).collect();
         assert_eq!(marked(|s| s % 100 < 5, |_| false), expected);
     }
 }

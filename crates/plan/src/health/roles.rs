@@ -10,7 +10,7 @@ use khactl_model::state::{ClusterState, EtcdStage, Host, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Health;
-use super::fault::{ClientFault, Traffic};
+use super::fault::{Cause, ClientFault, Traffic};
 use super::findings::hears_lease;
 use super::marks::Mark;
 use super::report::{host_text, link_text};
@@ -68,6 +68,16 @@ impl Health {
     fn is_sound(&self, host_id: u64, faults: Faults) -> bool {
         let mark = self.hosts.get(&host_id);
         !(self.impaired.contains(&host_id) && mark.is_some_and(|mark| faults.include(mark)))
+    }
+
+    /// Like `is_sound`, but a candidate does not count as sound while its measurement is in doubt.
+    fn stands_well(&self, host_id: u64, faults: Faults) -> bool {
+        match faults {
+            Faults::Active => self.is_sound(host_id, faults),
+            Faults::Marked => {
+                !self.hosts.contains_key(&host_id) && !self.pending_hosts.contains(&host_id)
+            }
+        }
     }
 
     fn connects(&self, a: u64, b: u64, traffic: Traffic, faults: Faults) -> bool {
@@ -130,7 +140,7 @@ impl Health {
             has_quorum,
             reaches_clients: traffic == Traffic::Etcd && holders.any(serves),
             has_sound_quorum,
-            is_sound: self.is_sound(id, faults),
+            is_sound: self.stands_well(id, faults),
             reached: reached.len(),
         }
     }
@@ -233,7 +243,12 @@ impl Health {
 
     /// Whether no fault lies on the way from a balancer through an API server to etcd's leader.
     fn is_clear(&self, balancer: u64, server: u64, leader: Option<u64>, faults: Faults) -> bool {
-        self.is_sound(server, faults)
+        // The fault of a host's network lies in its links, and some of its traffic may still pass them.
+        let is_network = self
+            .hosts
+            .get(&server)
+            .is_some_and(|mark| matches!(mark.fault, Cause::Network(_)));
+        (is_network || self.is_sound(server, faults))
             && self.connects(balancer, server, Traffic::Api, faults)
             && leader.is_none_or(|leader| self.connects(server, leader, Traffic::Etcd, faults))
     }
@@ -256,11 +271,19 @@ impl Health {
         ] {
             // A link that is still being confirmed may show that the leader is at fault, and not the server behind it.
             let leader = leader.filter(|_| how == Avoided::Drained || !self.is_pending);
-            if self.reaches_server(balancer, leader, faults) {
-                let hosts = state.hosts.values().map(|host| host.id);
-                let faulty = hosts.filter(|id| !self.is_clear(balancer, *id, leader, faults));
-                avoided.extend(faulty.map(|id| (id, how)));
+            let hosts = state.hosts.values().map(|host| host.id);
+            let (clear, mut faulty): (Vec<u64>, Vec<u64>) =
+                hosts.partition(|id| self.is_clear(balancer, *id, leader, faults));
+            let runs_api = |id: &&u64| self.observation(**id).is_some_and(|found| found.runs_api);
+            let (sound, unsound): (Vec<u64>, Vec<u64>) = clear
+                .iter()
+                .filter(runs_api)
+                .partition(|id| self.is_sound(**id, faults));
+            if sound.is_empty() && unsound.is_empty() {
+                continue;
             }
+            faulty.extend(unsound.into_iter().filter(|_| !sound.is_empty()));
+            avoided.extend(faulty.into_iter().map(|id| (id, how)));
         }
         avoided
     }
@@ -272,7 +295,7 @@ impl Health {
                 .get(&host_id)
                 .is_some_and(|mark| faults.include(mark)),
             reaches_server: self.reaches_server(host_id, leader, faults),
-            is_sound: self.is_sound(host_id, faults),
+            is_sound: self.stands_well(host_id, faults),
         }
     }
 

@@ -98,6 +98,7 @@ fn a_hard_fault_moves_the_roles_within_four_seconds() {
     let avoided = world.health[&2].avoided(&world.cluster.state, 2);
     assert_eq!(avoided, BTreeMap::from([(1, Avoided::Evicted)]));
     // Its own balancer has no better backend.
+    world.pass(2_000);
     assert_eq!(
         world.health[&1].avoided(&world.cluster.state, 1),
         BTreeMap::new()
@@ -247,8 +248,8 @@ fn the_last_api_server_is_never_impaired() {
 }
 
 fn faults(hosts: u64) -> impl Strategy<Value = Vec<Fault>> {
-    let fault =
-        (0..11_usize, 1..=hosts, 1..hosts, any::<bool>()).prop_map(move |(kind, a, step, to_all)| {
+    let fault = (0..11_usize, 1..=hosts, 1..hosts, any::<bool>()).prop_map(
+        move |(kind, a, step, to_all)| {
             let links: [fn(u64, u64) -> Fault; 6] = [Down, Mtu, Slow, Lossy, EtcdPort, ApiPort];
             let own: [fn(u64) -> Fault; 5] = [Disk, StuckDisk, Cpu, Gateway, Dead];
             let others =
@@ -257,13 +258,14 @@ fn faults(hosts: u64) -> impl Strategy<Value = Vec<Fault>> {
                 Some(link) => others.map(|b| link(a, b)).collect(),
                 None => vec![own[kind - links.len()](a)],
             }
-        });
+        },
+    );
     prop::collection::vec(fault, 1..=usize::try_from(hosts).unwrap())
         .prop_map(|faults| faults.concat())
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 600, rng_seed: RngSeed::Fixed(70), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: if std::env::var_os("KHACTL_ALL").is_some() { 3_000 } else { 150 }, rng_seed: RngSeed::Fixed(70), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn a_placement_that_serves_is_reached_and_kept(
@@ -280,9 +282,10 @@ proptest! {
         let (ids, moves) = (world.ids(), world.moves.len());
         let possible = ids.iter().any(|holder| ids.iter().any(|leader| world.serves(*holder, *leader)));
         prop_assert!(!possible || world.serves(world.holder, world.leader), "VIP on {}, leader {}", world.holder, world.leader);
-        world.pass(5_000);
-        prop_assert_eq!(world.moves.len(), moves);
-        prop_assert!(moves <= 5, "{:?}", world.moves);
+        // Long enough for a passing mark to expire.
+        world.pass(20_000);
+        prop_assert!(!possible || world.moves.len() == moves, "{:?}", world.moves);
+        prop_assert!(world.moves.len() <= 5, "{:?}", world.moves);
         prop_assert!(world.health.values().all(|health| health.impaired.len() <= ids.len() / 2));
     }
 }

@@ -190,7 +190,11 @@ impl World {
                 etcd_failing_ms: down_ms
                     .max(mtu_ms)
                     .max(self.between(Fault::EtcdPort, id, to)),
-                api_failing_ms: down_ms.max(self.between(Fault::ApiPort, id, to)),
+                api_failing_ms: if self.is_witness(id) {
+                    0
+                } else {
+                    down_ms.max(self.between(Fault::ApiPort, id, to))
+                },
                 vip_failing_ms: 0,
                 lease_silent_ms: Some(down_ms),
             };
