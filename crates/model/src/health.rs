@@ -60,8 +60,8 @@ pub struct LinkFact {
     pub small_pass: bool,
     /// Then: the largest IP packet that passes, once it has been measured.
     pub largest_packet: Option<u16>,
-    /// For how long etcd's peer port has not answered a full-size request.
-    pub etcd_failing_ms: u64,
+    /// Full-size requests to etcd's peer port.
+    pub etcd: Timing,
     /// For how long the peer's API server has failed this host's health checks.
     pub api_failing_ms: u64,
     /// For how long the peer has held the VIP without accepting this host's connections to it, after it had done so.

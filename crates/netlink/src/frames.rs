@@ -186,6 +186,19 @@ mod tests {
     const MAC: Mac = [0x02, 0, 0, 0, 0, 0x11];
 
     #[test]
+    fn an_answer_counts_only_for_the_address_that_was_asked_for() {
+        for texts in [["10.0.0.1", "10.0.0.2"], ["fe80::1", "fe80::2"]] {
+            let [gateway, other] = texts.map(|text| text.parse::<IpAddr>().unwrap());
+            let asked = request(other, MAC, gateway, Some([2; 6])).unwrap();
+            assert_eq!(asked.bytes()[..6], [2; 6]);
+            let answered = announcement(gateway, MAC);
+            assert_eq!(answer(answered.bytes(), gateway), Some(MAC));
+            assert_eq!(answer(answered.bytes(), other), None);
+            assert_eq!(answer(&answered.bytes()[..30], gateway), None);
+        }
+    }
+
+    #[test]
     fn a_gratuitous_arp_is_a_broadcast_request_by_and_for_the_address() {
         let frame = announcement("10.77.0.100".parse().expect("address"), MAC);
         let frame = frame.bytes();

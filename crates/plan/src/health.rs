@@ -95,7 +95,7 @@ impl Assessor {
                     .is_some_and(|host| host.role == Role::Witness),
             });
         }
-        let links = findings::links(&seen, spec.vip.lease_ms());
+        let links = findings::links(&seen, spec);
         let mut health = Health {
             acts: state.feature_level >= MOVES_LEVEL
                 && spec.failover.impaired_hosts == ImpairedHosts::Avoid,

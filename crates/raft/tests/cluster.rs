@@ -305,6 +305,23 @@ async fn leadership_passes_to_the_voter_it_is_sent_to() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_falls_silent_is_replaced() {
+    let dir = temporary();
+    let nodes = three(dir.path()).await;
+    nodes[0].raft.propose(add(1)).await.expect("accepted");
+    assert!(
+        nodes[0]
+            .raft
+            .fall_silent(std::time::Duration::from_mins(1))
+            .await
+    );
+    assert!(!nodes[0].raft.is_leader());
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_not_sent_to_a_voter_that_lags() {
     let dir = temporary();
     let mut nodes = three(dir.path()).await;

@@ -180,6 +180,10 @@ impl Control {
             self.update_fitness(&mut state);
             state.instance.as_ref().and_then(|instance| {
                 let held = instance.status().holding;
+                // The VIP may be moving because the resets cannot reach the clients from here.
+                if held {
+                    self.orphans.withhold();
+                }
                 // Avoid preemption between the calls: the first starts refusing clients, but only the second starts the handover's
                 // timer.
                 uninterrupted(|| {

@@ -107,7 +107,7 @@ impl Orphans {
         }
     }
 
-    /// This host is about to drop clients that it cannot reach. The other hosts must keep their list until one has taken over.
+    /// This host is about to drop clients that it may be unable to reach. The other hosts must keep their list until one has taken over.
     pub(crate) fn withhold(&self) {
         self.withheld_until.send_replace(boottime() + SHARE_AGAIN);
     }

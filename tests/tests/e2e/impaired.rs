@@ -7,8 +7,8 @@ use std::time::Duration;
 use khactl_errors::codes;
 use khactl_lab::{Fault, LabOptions, Routing, VIP};
 use khactl_tests::{
-    Availability, Cluster, FOREIGN_CA, Foreign, LONG, MayFail, SOON, Share, binaries_dir,
-    built_bundle, until,
+    Availability, Cluster, FOREIGN_CA, Foreign, MayFail, SOON, Share, binaries_dir, built_bundle,
+    until,
 };
 
 use scene::{Scene, observe};
@@ -230,20 +230,22 @@ fn long_a_rolling_restart_stops_no_healthy_host_while_another_is_impaired() {
         .ok();
     assert_ne!(etcd("cp3"), impaired);
 
-    let mut restart = cluster.start("cp1", "khactl", &["restart", "etcd"]);
-    scene.await_status("the restart waits for cp3", |status| {
-        let mut running = status
-            .operations
-            .iter()
-            .filter(|found| found.state == "running");
-        running.any(|found| found.waiting.contains("cp3"))
+    scene.await_status("cp3 is ready again", |status| {
+        status.hosts.iter().all(|host| host.state == "ready")
     });
-    observe(SLOW);
-    assert!(!restart.has_exited(), "{}", restart.wait(SOON));
+    scene.await_impaired("cp3", "network");
+    let refusal = cluster
+        .khactl("cp1", &["restart", "etcd"])
+        .refused_with(codes::RESTART_UNSAFE);
+    assert!(
+        format!("{refusal:?}").contains("cp3, which is impaired"),
+        "{refusal:?}"
+    );
     assert_eq!(healthy(), before, "a healthy member was stopped");
 
     scene.heal();
-    restart.wait(LONG + SOON).ok();
+    scene.await_recovered();
+    cluster.khactl("cp1", &["restart", "etcd"]).ok();
     assert!(healthy().iter().zip(&before).all(|(now, then)| now != then));
     clients.assert("restarts beside an impaired host", MayFail::AT_FAILOVER);
     scene.finish();

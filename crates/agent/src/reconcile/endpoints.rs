@@ -86,7 +86,7 @@ async fn run(member: &Member) {
         });
         let mut pending = false;
         let acts = state.runs_etcd()
-            && !health.impaired.contains(&own_id)
+            && !(health.acts && health.impaired.contains(&own_id))
             && conditions.contains_key(&member.cluster.record.address)
             && conditions.values().any(|now| *now == Condition::Serving);
         if let Some(spec) = spec.of(&state).filter(|_| acts)

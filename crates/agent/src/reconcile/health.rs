@@ -27,6 +27,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let stopping = agent.tasks.stopping();
     let (tasks, agent, member) = (&agent.tasks, Arc::clone(agent), Arc::clone(member));
     tasks.spawn("health", async move {
+        step_down::resume_etcd(&agent);
         let _disk = disk::start(&agent, &member);
         tokio::select! {
             () = assess(&agent, &member) => {}

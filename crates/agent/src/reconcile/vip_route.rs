@@ -3,7 +3,7 @@
 use khactl_host::probe::Probe;
 use khactl_model::spec::{HealthScheme, ValidSpec};
 use khactl_model::state::Role;
-use khactl_plan::failover::reachability::{CONVERGENCE_MS, Failures, problem};
+use khactl_plan::failover::reachability::{Blame, CONVERGENCE_MS, Failures, problem};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +31,7 @@ pub(crate) fn spawn(agent: &Agent, member: &Arc<Member>) {
 async fn run(member: &Member) {
     let (mut current, mut failures) = (CurrentSpec::default(), Failures::default());
     let own = &member.cluster.record;
-    // The holder at which this host has last reached the VIP.
-    let mut reached_at = None;
+    let mut blame = Blame::default();
     loop {
         let spec = current.of(&member.cluster.state());
         let spec = spec.filter(|spec| !spec.vip.addresses.is_empty());
@@ -47,26 +46,14 @@ async fn run(member: &Member) {
             for address in failures.record(&failed, time::boot_ms()) {
                 problems.push(problem(&spec.vip, &own.host_name, &holder, address));
             }
-            if failed.is_empty() {
-                reached_at = Some(holder_id);
-            } else {
+            failing = blame.record(holder_id, !failed.is_empty(), began_ms);
+            if !failed.is_empty() {
                 pause = AFTER_FAILURE;
-                // A VIP that this host has never reached there may be blocked wherever it is, and would only circulate.
-                failing = reached_at
-                    .filter(|id| *id == holder_id)
-                    .map(|id| (id, began_ms));
             }
         } else {
             failures = Failures::default();
         }
-        {
-            let known = &mut member.health.measurements().vip_failing;
-            *known = failing.map(|(id, since_ms)| {
-                known
-                    .filter(|(known, _)| *known == id)
-                    .unwrap_or((id, since_ms))
-            });
-        }
+        member.health.measurements().vip_failing = failing;
         member.views.unreachable_vips.send_replace(problems);
         time::tick(pause).await;
     }

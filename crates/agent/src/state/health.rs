@@ -38,7 +38,7 @@ pub struct Link {
     pub agent: Samples,
     pub small_pass: bool,
     pub largest_packet: Option<u16>,
-    pub etcd_failing_since_ms: Option<u64>,
+    pub etcd: Samples,
 }
 
 /// Work of khactl's own that loads the host, such as a backup. It excuses slow probes.

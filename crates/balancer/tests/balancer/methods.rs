@@ -206,6 +206,36 @@ async fn a_backend_that_drains_keeps_what_it_has_and_gets_nothing_new() {
     assert_eq!(three.served(6).await["a"], 2);
 }
 
+#[tokio::test]
+async fn an_evicted_backend_loses_its_connections_only_once_another_is_available() {
+    let mut three = Three::start(|_| {}).await;
+    let mut held = Vec::new();
+    for _ in 0..3 {
+        let mut client = connect(three.port).await;
+        held.push((who(&mut client).await.expect("name"), client));
+    }
+    three
+        .change(|settings| {
+            for backend in &mut settings.backends {
+                (backend.draining, backend.evicted) = (true, backend.host == "a");
+            }
+        })
+        .await;
+    for (name, client) in &mut held {
+        assert_eq!(who(client).await.expect("still connected"), *name);
+    }
+    three
+        .change(|settings| settings.backends[1].draining = false)
+        .await;
+    until(&three.balancer, |status| {
+        status.backends[0].connections_open == 0
+    })
+    .await;
+    for (name, client) in &mut held {
+        assert_eq!(who(client).await.is_ok(), name != "a");
+    }
+}
+
 /// Whether the peer has closed this connection.
 async fn is_closed(client: &mut TcpStream) -> bool {
     let mut byte = [0];

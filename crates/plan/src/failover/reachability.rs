@@ -24,6 +24,34 @@ impl Failures {
     }
 }
 
+/// Decides whether a failure to reach the VIP counts against its holder. One that persists when the VIP moves does not, or the VIP
+/// would circulate.
+#[derive(Debug, Default)]
+pub struct Blame {
+    /// The holder at the last probe that succeeded; `None` once a failure has outlasted a move.
+    reached_at: Option<u64>,
+    /// The holder at the last probe, if that failed, and since when probes have failed there.
+    failing: Option<(u64, u64)>,
+}
+
+impl Blame {
+    /// Records a probe that began at `at_ms`. Returns the holder to blame, and from when.
+    pub fn record(&mut self, holder: u64, failed: bool, at_ms: u64) -> Option<(u64, u64)> {
+        match self.failing {
+            _ if !failed => (self.reached_at, self.failing) = (Some(holder), None),
+            Some((known, _)) if known == holder => {}
+            Some(_) => (self.reached_at, self.failing) = (None, Some((holder, at_ms))),
+            None => self.failing = Some((holder, at_ms)),
+        }
+        let (_, since_ms) = self.failing?;
+        let has_moved = self.reached_at? != holder;
+        Some((
+            holder,
+            since_ms + if has_moved { CONVERGENCE_MS } else { 0 },
+        ))
+    }
+}
+
 fn checks(vip: &VipSpec, holder: &str) -> String {
     if !vip.is_routed() {
         return format!(
@@ -66,6 +94,18 @@ pub fn problem(vip: &VipSpec, host: &str, holder: &str, address: SocketAddr) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_holder_is_blamed_unless_the_failure_has_outlasted_a_move() {
+        let mut blame = Blame::default();
+        assert_eq!(blame.record(1, true, 0), None, "never reached");
+        assert_eq!(blame.record(1, false, 1_000), None);
+        assert_eq!(blame.record(1, true, 2_000), Some((1, 2_000)));
+        assert_eq!(blame.record(1, true, 3_000), Some((1, 2_000)));
+        assert_eq!(blame.record(2, true, 4_000), None);
+        assert_eq!(blame.record(2, false, 5_000), None);
+        assert_eq!(blame.record(1, true, 6_000), Some((1, 16_000)));
+    }
 
     #[test]
     fn each_address_is_reported_once_its_routes_should_have_converged() {

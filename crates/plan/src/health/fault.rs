@@ -32,6 +32,10 @@ pub enum LinkFault {
     Slow {
         median_us: u32,
     },
+    /// Only etcd's peer port is slow.
+    SlowEtcd {
+        median_us: u32,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,13 +130,14 @@ impl LinkFault {
             Self::LargePackets(_) => "mtu",
             Self::Blocked(_) => "blocked",
             Self::Lossy { .. } => "lossy",
-            Self::Slow { .. } => "slow",
+            Self::Slow { .. } | Self::SlowEtcd { .. } => "slow",
         }
     }
 
     pub fn affects(&self, traffic: Traffic) -> bool {
         match self {
             Self::Down | Self::Lossy { .. } | Self::Slow { .. } => true,
+            Self::SlowEtcd { .. } => traffic == Traffic::Etcd,
             // The agents send only small packets to each other.
             Self::LargePackets(_) => traffic != Traffic::Agents,
             Self::Blocked(ports) => ports.contains(&match traffic {
@@ -151,6 +156,9 @@ impl LinkFault {
                 "check the firewalls and the access lists of {place} (docs/reference/ports.md)"
             ),
             Self::Lossy { .. } => format!("check {place} for errors and overload: `ip -s link`"),
+            Self::SlowEtcd { .. } => {
+                format!("check the load on etcd, and {place} for rate limits on that port")
+            }
             Self::Slow { .. } => format!(
                 "check {place} for overload; if the hosts are this far apart, set spec.vip.profile to wan"
             ),
@@ -185,6 +193,11 @@ impl fmt::Display for LinkFault {
                 write!(f, "loses or delays packets in {percent} % of the probes")
             }
             Self::Slow { median_us } => write!(f, "has a round trip of {}", Millis(*median_us)),
+            Self::SlowEtcd { median_us } => write!(
+                f,
+                "has a round trip of {} on etcd's port 2380",
+                Millis(*median_us)
+            ),
         }
     }
 }

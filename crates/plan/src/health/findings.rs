@@ -4,6 +4,7 @@
 //! says that it was up during the same seconds, so that a restart or a dead host is never taken for a bad link.
 
 use khactl_model::health::{LinkFact, Observation, Timing};
+use khactl_model::spec::ValidSpec;
 use std::collections::BTreeMap;
 
 use super::fault::{Cause, ClientFault, LinkFault, Port, Slowness};
@@ -99,16 +100,17 @@ fn pairs<'s, 'a>(seen: &'s [Seen<'a>]) -> impl Iterator<Item = (&'s Seen<'a>, &'
 }
 
 /// `seen` is ordered by ID.
-pub(super) fn links(seen: &[Seen<'_>], lease_ms: u32) -> Links {
+pub(super) fn links(seen: &[Seen<'_>], spec: &ValidSpec) -> Links {
     let timed: Vec<_> = pairs(seen)
         .filter_map(|(a, b)| Some((a, b, round_trips(a, b)?)))
         .collect();
-    let limit_us = ROUND_TRIP_US.max(lease_ms.saturating_mul(200));
-    let find = |(a, b): (&Seen<'_>, &Seen<'_>)| {
+    let limit_us = ROUND_TRIP_US.max(spec.vip.lease_ms().saturating_mul(200));
+    // Two balancers find a restarted API server healthy at different times.
+    let checks = &spec.balancer.health;
+    let api_failing_ms =
+        KHAVIP_FAILING_MS.max(2_000 + u64::from(checks.period_ms) * u64::from(checks.rise));
+    let slow = |a: &Seen<'_>, b: &Seen<'_>| {
         let key = (a.id(), b.id());
-        if let Some(fault) = unreachable(a, b) {
-            return Some((key, sudden(fault)));
-        }
         let own = round_trips(a, b)?;
         let others = timed.iter().filter(|(c, d, _)| (c.id(), d.id()) != key);
         // The distance of a witness is no fault, so its links are compared only with each other.
@@ -130,6 +132,7 @@ pub(super) fn links(seen: &[Seen<'_>], lease_ms: u32) -> Links {
         let is_lossy = is_settled
             && stalls(&own)
             && others
+                .clone()
                 .map(|(.., timing)| timing.late_ms)
                 .any(|late_ms| late_ms <= own.late_ms / FACTOR);
         let fault = if is_lossy {
@@ -141,12 +144,31 @@ pub(super) fn links(seen: &[Seen<'_>], lease_ms: u32) -> Links {
                 median_us: own.median_us,
             }
         } else {
-            return None;
+            let usual_us = others
+                .filter_map(|(c, d, _)| etcd_round_trip_us(c, d))
+                .min()?;
+            let limit_us = own
+                .median_us
+                .saturating_add(limit_us)
+                .saturating_mul(2)
+                .max(usual_us.saturating_mul(FACTOR));
+            LinkFault::SlowEtcd {
+                median_us: etcd_round_trip_us(a, b).filter(|us| *us >= limit_us)?,
+            }
         };
-        Some((
-            key,
-            gradual(fault, a.observation.busy || b.observation.busy),
-        ))
+        Some(fault)
+    };
+    let find = |(a, b): (&Seen<'_>, &Seen<'_>)| {
+        let finding = match (unreachable(a, b, api_failing_ms), slow(a, b)) {
+            // Checks time out on such a link, although no port is blocked.
+            (
+                Some(LinkFault::Blocked(_)),
+                Some(fault @ (LinkFault::Lossy { .. } | LinkFault::Slow { .. })),
+            )
+            | (Some(fault), _) => sudden(fault),
+            (None, fault) => gradual(fault?, a.observation.busy || b.observation.busy),
+        };
+        Some(((a.id(), b.id()), finding))
     };
     pairs(seen).filter_map(find).collect()
 }
@@ -165,7 +187,16 @@ fn round_trips(a: &Seen<'_>, b: &Seen<'_>) -> Option<Timing> {
     })
 }
 
-fn unreachable(a: &Seen<'_>, b: &Seen<'_>) -> Option<LinkFault> {
+/// The median of the slower direction, because a fault may affect only connections to one of the two.
+fn etcd_round_trip_us(a: &Seen<'_>, b: &Seen<'_>) -> Option<u32> {
+    let timings = [a.link(b)?.etcd, b.link(a)?.etcd].into_iter();
+    timings
+        .filter(|timing| timing.probes >= PROBES_MIN)
+        .map(|timing| timing.median_us)
+        .max()
+}
+
+fn unreachable(a: &Seen<'_>, b: &Seen<'_>, api_failing_ms: u64) -> Option<LinkFault> {
     let directions = || {
         [(a, b), (b, a)]
             .into_iter()
@@ -176,7 +207,7 @@ fn unreachable(a: &Seen<'_>, b: &Seen<'_>) -> Option<LinkFault> {
         let (own_ms, open_ms) = match port {
             Port::Agent => (link.timing.failing_ms, up.agent_ms),
             Port::Lease => (link.lease_silent_ms.unwrap_or(0), up.khavip_ms),
-            Port::Etcd => (link.etcd_failing_ms, up.etcd_ms),
+            Port::Etcd => (link.etcd.failing_ms, up.etcd_ms),
             Port::Api => (link.api_failing_ms, up.api_ms),
         };
         from.overlap_ms(own_ms, to, open_ms)
@@ -199,7 +230,7 @@ fn unreachable(a: &Seen<'_>, b: &Seen<'_>) -> Option<LinkFault> {
         (Port::Agent, AGENT_FAILING_MS),
         (Port::Lease, KHAVIP_FAILING_MS),
         (Port::Etcd, ETCD_FAILING_MS),
-        (Port::Api, KHAVIP_FAILING_MS),
+        (Port::Api, api_failing_ms),
     ];
     let blocked = limits.into_iter().filter(|(port, ms)| fails(*port, *ms));
     let ports: Vec<Port> = blocked.map(|(port, _)| port).collect();
@@ -228,7 +259,16 @@ fn cause(host: &Seen<'_>, others: &[Seen<'_>], links: &Links) -> Option<Finding<
         return Some(sudden(Cause::Disk(stuck)));
     }
     let network = network(host, others, links);
-    if network.as_ref().is_some_and(|found| !found.is_gradual) {
+    let delays = |found: &Finding<Cause>| {
+        matches!(
+            found.fault,
+            Cause::Network(LinkFault::Lossy { .. } | LinkFault::Slow { .. })
+        )
+    };
+    if network
+        .as_ref()
+        .is_some_and(|found| !found.is_gradual && !delays(found))
+    {
         return network;
     }
     let is_excused = own.busy || own.starting;
@@ -307,8 +347,11 @@ fn slowness(
     timing: impl Fn(&Observation) -> Option<Timing>,
     limit_us: u32,
 ) -> Option<Slowness> {
-    let measured =
-        |of: &Seen<'_>| timing(of.observation).filter(|found| found.probes >= PROBES_MIN);
+    // Very slow probes are too few for the window.
+    let measured = |of: &Seen<'_>| {
+        timing(of.observation)
+            .filter(|found| found.probes >= PROBES_MIN || found.median_us >= 1_000_000)
+    };
     let own = measured(host)?;
     let usual_us = usual(
         others

@@ -23,6 +23,11 @@ impl Pacing {
         self.last_ms = Some(now_ms);
         true
     }
+
+    /// The pause counts from the end of an attempt, which may have taken seconds.
+    pub fn finished(&mut self, now_ms: u64) {
+        self.last_ms = Some(now_ms);
+    }
 }
 
 #[cfg(test)]

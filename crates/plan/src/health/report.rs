@@ -130,7 +130,10 @@ impl Report<'_> {
         // The problem of a host covers its links.
         let explains = |id: &u64| {
             self.health.hosts.get(id).is_some_and(|host| {
-                let delays = matches!(mark.fault, LinkFault::Lossy { .. } | LinkFault::Slow { .. });
+                let delays = matches!(
+                    mark.fault,
+                    LinkFault::Lossy { .. } | LinkFault::Slow { .. } | LinkFault::SlowEtcd { .. }
+                );
                 (host.is_active || !mark.is_active)
                     && (delays || matches!(host.fault, Cause::Network(_)))
             })

@@ -18,6 +18,8 @@ use crate::spec::vip_preference::preference;
 
 /// A successor must have been heard from this recently, because a host that has just died has no fault on record.
 const SUCCESSOR_AGE_MS: u64 = 2_000;
+/// etcd's default election timeout.
+const VOTE_MS: u64 = 1_000;
 
 /// A role that its holder should give up.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -221,10 +223,15 @@ impl Health {
         if traffic == Traffic::Etcd && voters.iter().any(|host| self.is_suspect(host.id)) {
             return false;
         }
+        // A vote must be written to the disk.
         voters.retain(|host| {
             self.observations
                 .get(&host.id)
-                .is_some_and(|(_, age_ms)| *age_ms <= SUCCESSOR_AGE_MS)
+                .is_some_and(|(found, age_ms)| {
+                    *age_ms <= SUCCESSOR_AGE_MS
+                        && found.disk.is_none_or(|disk| disk.failing_ms < VOTE_MS)
+                        && (traffic != Traffic::Etcd || found.up.etcd_ms > 0)
+                })
         });
         voters.iter().any(|host| {
             let reached = voters

@@ -4,6 +4,9 @@ use khactl_model::health::Timing;
 use std::collections::VecDeque;
 
 pub(super) const WINDOW_MS: u64 = 10_000;
+/// The median covers less, so that it follows a change sooner.
+const MEDIAN_MS: u64 = 6_000;
+const MEDIAN_PROBES_MIN: usize = 3;
 /// A little less than TCP's shortest retransmission timeout.
 const LATE_US: u32 = 150_000;
 
@@ -53,20 +56,27 @@ impl Samples {
     }
 
     pub fn timing(&self, now_ms: u64) -> Timing {
-        let recent = self.done.iter();
-        let mut times: Vec<u32> = recent
-            .filter(|(at_ms, _)| now_ms.saturating_sub(*at_ms) < WINDOW_MS)
-            .map(|(_, us)| *us)
+        let ago = |at_ms: &u64| now_ms.saturating_sub(*at_ms);
+        let window = || {
+            self.done
+                .iter()
+                .rev()
+                .filter(|(at_ms, _)| ago(at_ms) < WINDOW_MS)
+        };
+        let mut latest: Vec<u32> = window()
+            .enumerate()
+            .filter(|(newer, (at_ms, _))| *newer < MEDIAN_PROBES_MIN || ago(at_ms) < MEDIAN_MS)
+            .map(|(_, (_, us))| *us)
             .collect();
-        times.sort_unstable();
-        let middle = times.len().saturating_sub(1) / 2;
-        let median_us = times.get(middle).copied().unwrap_or(0);
+        latest.sort_unstable();
+        let middle = latest.len().saturating_sub(1) / 2;
+        let median_us = latest.get(middle).copied().unwrap_or(0);
         let mut timing = Timing {
             median_us,
             failing_ms: self.failing_ms(now_ms),
             ..Timing::default()
         };
-        for us in times {
+        for &(_, us) in window() {
             timing.probes += 1;
             if us >= median_us.saturating_add(LATE_US) {
                 timing.late += 1;

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use crate::fake::parse;
 use world::Fault::{
-    self, ApiPort, Busy, Cpu, Dead, Disk, Down, EtcdPort, Gateway, Lossy, Mtu, Slow, StuckDisk,
+    self, ApiPort, Busy, Cpu, Dead, Disk, Down, EtcdPort, Gateway, Lossy, Mtu, Slow, SlowEtcd,
+    StuckDisk,
 };
 use world::World;
 
@@ -133,6 +134,7 @@ fn nothing_moves_if_all_are_alike_or_the_fault_is_explained() {
         vec![Cpu(1), Cpu(2), Cpu(3)],
         vec![Gateway(1), Gateway(2), Gateway(3)],
         everywhere(Slow),
+        everywhere(SlowEtcd),
         everywhere(Lossy),
         everywhere(Mtu),
         everywhere(ApiPort),
@@ -236,8 +238,10 @@ fn a_member_with_suspect_data_neither_succeeds_nor_is_left_to_an_election() {
         .insert(2);
     assert_eq!(health.next_leader(state, Traffic::Etcd, 1).unwrap().to, 3);
     assert!(!health.elects_without(state, Traffic::Etcd, 1));
-    let cut = after(&[Disk(1), Down(2, 3)], false);
-    assert!(!cut.health[&1].elects_without(state, Traffic::Etcd, 1));
+    for second in [Down(2, 3), StuckDisk(2), Dead(3)] {
+        let world = after(&[Disk(1), second], false);
+        assert!(!world.health[&1].elects_without(state, Traffic::Etcd, 1));
+    }
 }
 
 #[test]
@@ -248,9 +252,10 @@ fn the_last_api_server_is_never_impaired() {
 }
 
 fn faults(hosts: u64) -> impl Strategy<Value = Vec<Fault>> {
-    let fault = (0..11_usize, 1..=hosts, 1..hosts, any::<bool>()).prop_map(
+    let fault = (0..12_usize, 1..=hosts, 1..hosts, any::<bool>()).prop_map(
         move |(kind, a, step, to_all)| {
-            let links: [fn(u64, u64) -> Fault; 6] = [Down, Mtu, Slow, Lossy, EtcdPort, ApiPort];
+            let links: [fn(u64, u64) -> Fault; 7] =
+                [Down, Mtu, Slow, SlowEtcd, Lossy, EtcdPort, ApiPort];
             let own: [fn(u64) -> Fault; 5] = [Disk, StuckDisk, Cpu, Gateway, Dead];
             let others =
                 (1..=hosts).filter(|b| *b != a && (to_all || *b == (a + step - 1) % hosts + 1));

@@ -261,7 +261,7 @@ impl Prober<'_> {
         let path = format!("/version?{}", "0".repeat(self.mtu.into()));
         let mut probe = None;
         loop {
-            let is_failing = self.link(|link| link.etcd_failing_since_ms.is_some());
+            let is_failing = self.link(|link| link.etcd.failing_ms(time::boot_ms()) > 0);
             time::tick(if is_failing {
                 ETCD_INTERVAL / 4
             } else {
@@ -275,10 +275,8 @@ impl Prober<'_> {
                     .map(|tls| RepeatedProbe::new(Probe::https(address, &path, tls)));
             }
             let Some(repeated) = &mut probe else { continue };
-            let (began_ms, limit) = (time::boot_ms(), self.timeout());
-            self.link(|link| {
-                link.etcd_failing_since_ms = link.etcd_failing_since_ms.or(Some(began_ms))
-            });
+            let (began, limit) = (monotonic(), self.timeout());
+            self.link(|link| link.etcd.begin(time::boot_ms()));
             let passes = match timeout(limit, repeated.run(2 * limit)).await {
                 Ok(readiness) if readiness.is_ready() => true,
                 // A rejected certificate shows that the packets arrive. The next probe reads it again.
@@ -288,9 +286,14 @@ impl Prober<'_> {
                 }
                 Err(_) => false,
             };
-            if passes {
-                self.link(|link| link.etcd_failing_since_ms = None);
-            }
+            let took_us = monotonic().saturating_sub(began).as_micros();
+            self.link(|link| {
+                if passes {
+                    link.etcd.succeed(took_us, time::boot_ms())
+                } else {
+                    link.etcd.fail()
+                }
+            });
         }
     }
 }

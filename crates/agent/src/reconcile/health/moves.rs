@@ -76,7 +76,9 @@ async fn give_up<F: Future<Output = Result<bool, String>>>(
             continue;
         };
         hurry(member);
-        match hand_over(to.clone()).await {
+        let outcome = hand_over(to.clone()).await;
+        pacing.finished(time::boot_ms());
+        match outcome {
             Ok(true) => {
                 tracing::warn!(to = to.name, why, "gave up {role}");
                 member.monitoring.record(Event {

@@ -18,6 +18,7 @@ use crate::state::member::Member;
 const STARTING_MS: u64 = 30_000;
 /// The probes' window holds the effects of finished work for this long.
 const BUSY_AFTER_MS: u64 = 10_000;
+const OPERATION_MS: u64 = 180_000;
 /// etcd is asked for its status once a second.
 const ETCD_ANSWER_MS: u64 = 1_500;
 
@@ -40,6 +41,7 @@ pub(super) struct Observer {
     etcd: Since,
     api: Since,
     vip: Since,
+    operation: Since,
     /// By host ID.
     api_failing: BTreeMap<u64, Since>,
     busy_until_ms: u64,
@@ -68,7 +70,11 @@ impl Observer {
             .filter(|server| server.running)
             .map(|server| now_ms.saturating_sub(server.started_at_ms));
         let is_healthy = own.and_then(|own| backend_health(&vip, own)) == Some(true);
-        if is_busy(member, state) {
+        // An operation that lasts longer may be held up by the very fault that it would excuse.
+        let operation_ms = self
+            .operation
+            .update(is_in_operation(state, own_id), now_ms);
+        if member.cluster.own_load.is_active() || (1..OPERATION_MS).contains(&operation_ms) {
             self.busy_until_ms = now_ms + BUSY_AFTER_MS;
         }
         let mut suspect_data = suspects(member);
@@ -143,7 +149,7 @@ impl Observer {
                 timing: link.agent.timing(now_ms),
                 small_pass: link.small_pass,
                 largest_packet: link.largest_packet,
-                etcd_failing_ms: since(link.etcd_failing_since_ms),
+                etcd: link.etcd.timing(now_ms),
                 api_failing_ms: api_failing
                     .update(checks_work && is_healthy == Some(false), now_ms),
                 vip_failing_ms: since(vip_failing.map(|(_, since_ms)| since_ms)),
@@ -169,10 +175,9 @@ fn backend_health(vip: &VipFact, host: &Host) -> Option<bool> {
     backends.map(|(_, healthy)| *healthy).max()
 }
 
-/// Whether khactl itself loads this host's disk, CPU or network.
-fn is_busy(member: &Member, state: &ClusterState) -> bool {
+/// Whether an operation loads this host's disk, CPU or network.
+fn is_in_operation(state: &ClusterState, own_id: u64) -> bool {
     let mut running = state.running_operations();
-    member.cluster.own_load.is_active()
-        || state.host_in_turn() == Some(member.cluster.record.host_id)
+    state.host_in_turn() == Some(own_id)
         || running.any(|(_, operation)| matches!(operation.kind, Join | Recover | Repair | Restore))
 }

@@ -23,7 +23,7 @@ const RAFT_TRANSFER: Duration = Duration::from_secs(3);
 /// Two elections at the longest timeout that a witness needs.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// A stopped process, which continues when this is dropped. If khad dies first, the next one restarts it as hung.
+/// A stopped process, which continues when this is dropped.
 struct Paused(OwnedFd);
 
 impl Drop for Paused {
@@ -31,6 +31,16 @@ impl Drop for Paused {
         // It fails only if the process has exited.
         let _ = pidfd_send_signal(&self.0, Signal::CONT);
     }
+}
+
+/// Ends a pause during which the previous khad died.
+pub(super) fn resume_etcd(agent: &Agent) {
+    drop(
+        agent
+            .processes
+            .descriptor(ComponentName::Etcd)
+            .map(|(_, process)| Paused(process)),
+    );
 }
 
 /// Ends the leadership of this host's etcd member, in favor of `successor` if possible. Succeeds if it does not lead.

@@ -221,7 +221,15 @@ impl OwnLeaseWatcher {
     /// Begins to stop the running process if it leads on an impaired host, and returns whether it has. The host loop starts another.
     fn yield_if_impaired(&mut self) -> bool {
         let (health, own) = (self.member.health.current(), &self.member.cluster.record);
-        let Some(cause) = health.active_cause(own.host_id).filter(|_| health.acts) else {
+        let mut others = health
+            .observations
+            .iter()
+            .filter(|(id, _)| !health.impaired.contains(id));
+        let another_serves = others.any(|(_, (found, _))| found.up.api_ms > 0);
+        let Some(cause) = health
+            .active_cause(own.host_id)
+            .filter(|_| health.acts && another_serves)
+        else {
             return false;
         };
         let (name, component) = (own.host_name.clone(), self.component);

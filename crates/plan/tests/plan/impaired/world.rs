@@ -9,8 +9,8 @@ use std::sync::Arc;
 use crate::fake::{FakeCluster, spec};
 
 const TICK_MS: u64 = 250;
-/// A median follows a change after half of the probes' window.
-const MEDIAN_LAG_MS: u64 = 5_000;
+/// A median follows a change after half of the time that it covers.
+const MEDIAN_LAG_MS: u64 = 3_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
@@ -19,6 +19,7 @@ pub(super) enum Fault {
     Slow(u64, u64),
     Lossy(u64, u64),
     EtcdPort(u64, u64),
+    SlowEtcd(u64, u64),
     ApiPort(u64, u64),
     Disk(u64),
     StuckDisk(u64),
@@ -139,7 +140,11 @@ impl World {
 
     /// Whether clients get fast writes with this placement, given a balancer that picks the right API server.
     pub(super) fn serves(&self, holder: u64, leader: u64) -> bool {
-        let follows = |id| self.is_fast(id) && self.is_good(id, leader, Fault::EtcdPort);
+        let follows = |id| {
+            self.is_fast(id)
+                && self.is_good(id, leader, Fault::EtcdPort)
+                && self.between(Fault::SlowEtcd, id, leader) == 0
+        };
         let is_server = |id: &u64| {
             !self.is_witness(*id) && follows(*id) && self.is_good(holder, *id, Fault::ApiPort)
         };
@@ -187,9 +192,12 @@ impl World {
                 },
                 small_pass: mtu_ms > 300 && down_ms == 0,
                 largest_packet: (mtu_ms > 5_000).then_some(1_450),
-                etcd_failing_ms: down_ms
-                    .max(mtu_ms)
-                    .max(self.between(Fault::EtcdPort, id, to)),
+                etcd: Timing {
+                    failing_ms: down_ms
+                        .max(mtu_ms)
+                        .max(self.between(Fault::EtcdPort, id, to)),
+                    ..timing(600, 400_000, self.between(Fault::SlowEtcd, id, to))
+                },
                 api_failing_ms: if self.is_witness(id) {
                     0
                 } else {
