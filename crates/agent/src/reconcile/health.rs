@@ -20,7 +20,7 @@ use crate::time;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The interval of observations and link probes while a fault may be starting or ending, and for how long that lasts.
-const HURRIED: Duration = Duration::from_millis(125);
+const HURRIED: Duration = Duration::from_millis(250);
 const HURRY_MS: u64 = 3_000;
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
@@ -51,7 +51,7 @@ async fn assess(agent: &Agent, member: &Member) {
     let (mut assessor, mut observer) = (Assessor::default(), observer::Observer::default());
     let (mut current, mut cpu) = (CurrentSpec::default(), Samples::default());
     loop {
-        let hurried = is_hurried(member);
+        let hurried = is_hurried(member) || member.health.current().is_pending;
         let due = time::next_tick_at(if hurried { HURRIED } else { INTERVAL });
         time::pause(due.saturating_sub(monotonic())).await;
         let now_ms = time::boot_ms();
@@ -64,7 +64,7 @@ async fn assess(agent: &Agent, member: &Member) {
             member.health.assessment.send_replace(Arc::default());
             continue;
         };
-        let mut own = observer.observe(agent, member, &state, now_ms);
+        let mut own = observer.observe(agent, member, &state, &spec, now_ms);
         own.cpu = Some(cpu.timing(now_ms));
         let health = Arc::new(assessor.assess(&state, &spec, member.health.observe(own), now_ms));
         let before = member.health.assessment.send_replace(Arc::clone(&health));
@@ -74,15 +74,14 @@ async fn assess(agent: &Agent, member: &Member) {
             tracing::info!(hosts = ?health.hosts, impaired = ?health.impaired, links = ?health.links, clients = ?health.clients,
                 "the assessment of hosts and links has changed");
         }
-        if changed
-            || health.is_pending
-            || before.avoided(&state, own_id) != health.avoided(&state, own_id)
-        {
+        if changed || before.avoided(&state, own_id) != health.avoided(&state, own_id) {
             hurry(member);
             member.wakeups.vip.notify_one();
         }
         // The next decision may depend on what khavip and etcd report.
-        if hurried {
+        let has_marks =
+            !(health.hosts.is_empty() && health.links.is_empty() && health.clients.is_empty());
+        if hurried && has_marks {
             member.wakeups.vip.notify_one();
             member.wakeups.etcd.notify_one();
         }

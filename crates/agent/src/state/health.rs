@@ -39,6 +39,9 @@ pub struct Link {
     pub small_pass: bool,
     pub largest_packet: Option<u16>,
     pub etcd: Samples,
+    /// The peer's API server, while it fails this host's health checks.
+    pub unhealthy_backend: Option<std::net::SocketAddr>,
+    pub api_failing_since_ms: Option<u64>,
 }
 
 /// Work of khactl's own that loads the host, such as a backup. It excuses slow probes.

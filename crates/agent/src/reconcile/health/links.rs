@@ -28,8 +28,8 @@ const ETCD_INTERVAL: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a full-size probe may take before a small one is sent too.
 const SMALL_AFTER: Duration = Duration::from_millis(300);
-/// A peer that has failed for longer is probed at the normal interval.
-const NEW_FAILURE_MS: u64 = 6_000;
+/// A failure is probed more often while it is this old. Reacting to every stall would add load to a host that is only busy.
+const NEW_FAILURE_MS: std::ops::Range<u64> = 700..6_000;
 /// The largest jumbo frame.
 const PADDING_BYTES_MAX: u16 = 9_216;
 const ETCD_PEER_PORT: u16 = 2380;
@@ -82,7 +82,8 @@ pub(super) async fn run(member: &Member) {
                     tokio::join!(
                         prober.agent_port(),
                         prober.largest_packet(),
-                        prober.etcd_port()
+                        prober.etcd_port(),
+                        prober.api_port()
                     )
                 }
             };
@@ -176,12 +177,12 @@ impl Prober<'_> {
                     link.agent.was_late(HURRY_MS / 3, now_ms),
                 )
             });
-            if was_late || (answer == Answer::None && failing_ms < NEW_FAILURE_MS) {
+            if answer == Answer::None && NEW_FAILURE_MS.contains(&failing_ms) {
                 hurry(self.member);
             }
-            // While full-size probes time out, the small ones must go on.
+            // Loss takes more probes to measure. While full-size probes time out, the small ones must go on.
             let is_eager = answer != Answer::Unknown
-                && (is_hurried(self.member) || self.link(|link| link.small_pass));
+                && (was_late || is_hurried(self.member) || self.link(|link| link.small_pass));
             time::tick(if is_eager { HURRIED } else { INTERVAL }).await;
         }
     }
@@ -210,7 +211,7 @@ impl Prober<'_> {
             Duration::from_millis(self.link(|link| link.agent.failing_ms(time::boot_ms())));
         time::pause((SMALL_AFTER + round_trips).saturating_sub(failing)).await;
         loop {
-            if self.link(|link| link.agent.failing_ms(time::boot_ms())) < NEW_FAILURE_MS {
+            if NEW_FAILURE_MS.contains(&self.link(|link| link.agent.failing_ms(time::boot_ms()))) {
                 hurry(self.member);
             }
             let call = self.call(self.member.cluster.peers.channel(self.peer.address), 0);
@@ -249,6 +250,22 @@ impl Prober<'_> {
             }
             self.link(|link| {
                 link.largest_packet = (link.small_pass && passes < full).then_some(passes + headers)
+            });
+        }
+    }
+
+    /// Tells a blocked port from an API server that is too busy for the balancer's checks, because the kernel accepts for that one.
+    async fn api_port(&self) {
+        loop {
+            time::tick(INTERVAL).await;
+            let (backend, began_ms) = (self.link(|link| link.unhealthy_backend), time::boot_ms());
+            let is_closed = match backend {
+                Some(address) => !Probe::tcp(address).run(self.timeout()).await.is_ready(),
+                None => false,
+            };
+            self.link(|link| {
+                link.api_failing_since_ms =
+                    is_closed.then(|| link.api_failing_since_ms.unwrap_or(began_ms))
             });
         }
     }

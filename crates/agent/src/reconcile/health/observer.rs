@@ -5,6 +5,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::etcd::CORRUPT;
 use khactl_model::facts::VipFact;
 use khactl_model::health::{EtcdFact, LinkFact, Observation, Uptimes};
+use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -42,8 +43,6 @@ pub(super) struct Observer {
     api: Since,
     vip: Since,
     operation: Since,
-    /// By host ID.
-    api_failing: BTreeMap<u64, Since>,
     busy_until_ms: u64,
 }
 
@@ -53,6 +52,7 @@ impl Observer {
         agent: &Agent,
         member: &Member,
         state: &ClusterState,
+        spec: &ValidSpec,
         now_ms: u64,
     ) -> Observation {
         let own_id = member.cluster.record.host_id;
@@ -69,7 +69,9 @@ impl Observer {
         let server_ms = server
             .filter(|server| server.running)
             .map(|server| now_ms.saturating_sub(server.started_at_ms));
-        let is_healthy = own.and_then(|own| backend_health(&vip, own)) == Some(true);
+        let is_healthy = own
+            .and_then(|own| backend(spec, &vip, own))
+            .is_some_and(|(healthy, _)| healthy);
         // An operation that lasts longer may be held up by the very fault that it would excuse.
         let operation_ms = self
             .operation
@@ -86,7 +88,7 @@ impl Observer {
                 .map(|host| host.id)
                 .collect::<BTreeSet<_>>();
         }
-        let links = self.links(member, state, &vip, now_ms);
+        let links = links(member, state, spec, &vip, now_ms);
         let measured = member.health.measurements();
         Observation {
             host_id: own_id,
@@ -120,59 +122,65 @@ impl Observer {
             suspect_data,
         }
     }
-
-    fn links(
-        &mut self,
-        member: &Member,
-        state: &ClusterState,
-        vip: &VipFact,
-        now_ms: u64,
-    ) -> BTreeMap<u64, LinkFact> {
-        let own = state.host_by_id(member.cluster.record.host_id);
-        // If no backend passes, the checks themselves may be wrong. A witness need not reach the API servers.
-        let checks_work = own.is_some_and(|own| own.role == Role::ControlPlane)
-            && vip.backends.iter().any(|(_, healthy)| *healthy);
-        let measured = member.health.measurements();
-        self.api_failing
-            .retain(|id, _| measured.links.contains_key(id));
-        let since =
-            |since_ms: Option<u64>| since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
-        let mut links = BTreeMap::new();
-        for (id, link) in &measured.links {
-            let is_healthy = state
-                .host_by_id(*id)
-                .and_then(|peer| backend_health(vip, peer));
-            let api_failing = self.api_failing.entry(*id).or_default();
-            let datagrams = vip.measured.peers.iter().find(|peer| peer.host_id == *id);
-            let vip_failing = measured.vip_failing.filter(|(holder, _)| holder == id);
-            let fact = LinkFact {
-                timing: link.agent.timing(now_ms),
-                small_pass: link.small_pass,
-                largest_packet: link.largest_packet,
-                etcd: link.etcd.timing(now_ms),
-                api_failing_ms: api_failing
-                    .update(checks_work && is_healthy == Some(false), now_ms),
-                vip_failing_ms: since(vip_failing.map(|(_, since_ms)| since_ms)),
-                lease_silent_ms: datagrams
-                    .filter(|_| vip.ready)
-                    .map(|peer| peer.silent_ms.into()),
-            };
-            links.insert(*id, fact);
-        }
-        links
-    }
 }
 
-/// Whether this host's balancer finds an API server on `host` healthy; `None` if it has no backend there.
-fn backend_health(vip: &VipFact, host: &Host) -> Option<bool> {
-    let is_there = |name: &String| {
-        *name == host.name
-            || name
-                .parse()
-                .is_ok_and(|backend: SocketAddr| backend.ip() == host.address)
+fn links(
+    member: &Member,
+    state: &ClusterState,
+    spec: &ValidSpec,
+    vip: &VipFact,
+    now_ms: u64,
+) -> BTreeMap<u64, LinkFact> {
+    let own = state.host_by_id(member.cluster.record.host_id);
+    // A witness need not reach the API servers.
+    let needs_api = own.is_some_and(|own| own.role == Role::ControlPlane);
+    let measured = &mut *member.health.measurements();
+    let since =
+        |since_ms: Option<u64>| since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+    let mut links = BTreeMap::new();
+    for (id, link) in &mut measured.links {
+        let backend = state
+            .host_by_id(*id)
+            .and_then(|peer| backend(spec, vip, peer));
+        link.unhealthy_backend = backend
+            .filter(|(healthy, _)| needs_api && !healthy)
+            .map(|(_, address)| address);
+        let datagrams = vip.measured.peers.iter().find(|peer| peer.host_id == *id);
+        let vip_failing = measured.vip_failing.filter(|(holder, _)| holder == id);
+        let fact = LinkFact {
+            timing: link.agent.timing(now_ms),
+            small_pass: link.small_pass,
+            largest_packet: link.largest_packet,
+            etcd: link.etcd.timing(now_ms),
+            api_failing_ms: since(link.unhealthy_backend.and(link.api_failing_since_ms)),
+            vip_failing_ms: since(vip_failing.map(|(_, since_ms)| since_ms)),
+            lease_silent_ms: datagrams
+                .filter(|_| vip.ready)
+                .map(|peer| peer.silent_ms.into()),
+        };
+        links.insert(*id, fact);
+    }
+    links
+}
+
+/// Whether this host's balancer finds an API server on `host` healthy, and its address.
+fn backend(spec: &ValidSpec, vip: &VipFact, host: &Host) -> Option<(bool, SocketAddr)> {
+    let own = SocketAddr::new(host.address, spec.control_plane.api_server.port);
+    // A backend that the spec lists is named by its address.
+    let address = |name: &String| {
+        if *name == host.name {
+            Some(own)
+        } else {
+            name.parse().ok()
+        }
     };
-    let backends = vip.backends.iter().filter(|(name, _)| is_there(name));
-    backends.map(|(_, healthy)| *healthy).max()
+    let backends = vip
+        .backends
+        .iter()
+        .filter_map(|(name, healthy)| Some((*healthy, address(name)?)));
+    backends
+        .filter(|(_, address)| address.ip() == host.address)
+        .max()
 }
 
 /// Whether an operation loads this host's disk, CPU or network.
