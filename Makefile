@@ -13,8 +13,6 @@ PRIVILEGED := binary(/^(root_|e2e$$)/)
 ROLLOUT := (binary(e2e) and test(/^rollout::/))
 UPGRADE := (binary(e2e) and test(/^upgrade::/))
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or test(/(^|::)long_/))
-# These only compute, so it does not matter how slowly they run.
-UNTIMED := package(/^khactl-(plan|model|backup|pki|proto|errors)$$/) and not $(PRIVILEGED)
 # `make test-all` runs test-long in these groups, so that an interrupted run loses less.
 DATA := test(/^(backup|histories|lineage|rehearsal|repair|restore|restore_in_place)::/)
 GROUP_unit := not binary(e2e)
@@ -71,7 +69,7 @@ lab: build kube ## start three hosts and two nodes, kill the VIP holder and the 
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
 
 test: setup rocksdb kube ## unit, property and root tests, and the short end-to-end tests (as root)
-	@KHACTL_BESIDE='$(UNTIMED)' scripts/test '$(QUICK)'
+	@scripts/test '$(QUICK)'
 
 test-all: ## everything: test-long, test-bench, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
 	@scripts/parts $(foreach group,unit data lifecycle nodes cluster,'test-long GROUP=$(group)') test-bench test-upgrade test-rollout \
