@@ -104,7 +104,7 @@ impl Assessor {
                 .clients
                 .update(findings::clients(&seen, &links), now_ms),
             links: self.links.update(links, now_ms),
-            is_pending: !self.links.pending().is_empty(),
+            is_pending: self.links.is_settling(now_ms),
             pending_hosts: self.hosts.pending().clone(),
             impaired: BTreeSet::new(),
             observations,

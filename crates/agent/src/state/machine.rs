@@ -189,9 +189,10 @@ mod tests {
         assert_eq!(other.state(), machine.state());
 
         let text = String::from_utf8(machine.snapshot()).unwrap();
-        let newer = text.replace("\"version\":1", "\"version\":4");
+        let version = SNAPSHOT_VERSION + 1;
+        let newer = text.replace("\"version\":1", &format!("\"version\":{version}"));
         let error = other.restore(newer.as_bytes()).unwrap_err();
-        assert!(error.contains("version 4"), "{error}");
+        assert!(error.contains(&format!("version {version}")), "{error}");
         assert_eq!(other.state(), machine.state());
     }
 

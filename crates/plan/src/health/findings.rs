@@ -13,6 +13,8 @@ use super::samples::WINDOW_MS;
 
 /// For how long a port must have failed while it was open.
 const AGENT_FAILING_MS: u64 = 1_500;
+/// A probe that began this recently has not failed yet.
+const IN_FLIGHT_MS: u64 = 300;
 const ETCD_FAILING_MS: u64 = 2_500;
 /// These are read from khavip once a second.
 const KHAVIP_FAILING_MS: u64 = 3_000;
@@ -220,9 +222,12 @@ fn unreachable(a: &Seen<'_>, b: &Seen<'_>, api_failing_ms: u64) -> Option<LinkFa
             let largest = directions().filter_map(|(_, link, _)| link.largest_packet);
             return Some(LinkFault::LargePackets(largest.min()));
         }
-        if !(fails(Port::Agent, KHAVIP_FAILING_MS)
-            && directions().all(|(_, link, _)| hears_lease(link)))
-        {
+        // Packets still pass in both directions if the other end's calls succeed, or the lease's datagrams keep arriving.
+        let is_one_way = directions()
+            .any(|(_, link, _)| link.timing.probes > 0 && link.timing.failing_ms < IN_FLIGHT_MS);
+        let has_lease = fails(Port::Agent, KHAVIP_FAILING_MS)
+            && directions().all(|(_, link, _)| hears_lease(link));
+        if !is_one_way && !has_lease {
             return Some(LinkFault::Down);
         }
     }

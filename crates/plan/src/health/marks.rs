@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const CONFIRM_MS: u64 = 700;
 /// For a fault that is measured as a median or a count. One that all hosts share shows on the last of them this much later.
 const CONFIRM_GRADUAL_MS: u64 = 3_500;
+/// Two hosts notice the same fault up to a probe's interval apart, and the news of it takes as long again.
+const SETTLE_MS: u64 = 2_000;
 /// A fault counts as ended once it has not been found for this long.
 const ACTIVE_MS: u64 = 1_000;
 /// A fault that returns after a longer break is a relapse.
@@ -114,6 +116,13 @@ impl<K: Ord + Copy, T: Clone> Marks<K, T> {
 
     pub(super) fn pending(&self) -> &BTreeSet<K> {
         &self.pending
+    }
+
+    /// Whether a finding is so new that others with the same cause may be about to follow.
+    pub(super) fn is_settling(&self, now_ms: u64) -> bool {
+        let mut found = self.found_since_ms.values();
+        !self.pending.is_empty()
+            || found.any(|since_ms| now_ms.saturating_sub(*since_ms) < SETTLE_MS)
     }
 
     /// Those whose fault has been confirmed in the last few seconds.
