@@ -23,10 +23,10 @@ const VIP_FAILING_MS: u64 = 2_000;
 /// Each member of the lease sends a datagram at least once a second.
 const LEASE_HEARD_MS: u64 = 1_500;
 
-/// The limits of a median. That of a round trip is a fifth of the VIP's lease if that is more.
+/// By how much a median must exceed the multiple of the usual one. That of a round trip is a fifth of the VIP's lease if that is more.
 const ROUND_TRIP_US: u32 = 50_000;
 const DISK_US: u32 = 40_000;
-const CPU_US: u32 = 25_000;
+const CPU_US: u32 = 50_000;
 const API_US: u32 = 250_000;
 const PROBES_MIN: u32 = 3;
 /// How many late probes in the window are a fault, and their least total time.
@@ -36,6 +36,10 @@ const STUCK_MS: u64 = 3_000;
 const STUCK_BUSY_MS: u64 = 10_000;
 /// "Much worse".
 const FACTOR: u32 = 4;
+/// Hosts that share an overloaded machine wait for the CPU by turns, so their delays differ by much more.
+const CPU_FACTOR: u32 = 20;
+/// If most hosts wait this long for the CPU, that explains any slow probe.
+const OVERLOAD_US: u32 = 10_000;
 
 pub(super) type Links = BTreeMap<(u64, u64), Finding<LinkFault>>;
 
@@ -82,6 +86,11 @@ fn gradual<T>(fault: T, is_excused: bool) -> Finding<T> {
     }
 }
 
+fn is_overloaded(seen: &[Seen<'_>]) -> bool {
+    let delays = seen.iter().filter_map(|host| host.observation.cpu);
+    usual(delays.map(|cpu| cpu.median_us)).is_some_and(|us| us >= OVERLOAD_US)
+}
+
 fn stalls(timing: &Timing) -> bool {
     timing.late >= LATE_MIN.0 && timing.late_ms >= LATE_MIN.1
 }
@@ -126,7 +135,7 @@ pub(super) fn links(seen: &[Seen<'_>], spec: &ValidSpec) -> Links {
             own.median_us
                 >= match witness {
                     Some(_) => usual_us.saturating_add(limit_us.max(usual_us / 2)),
-                    None => limit_us.max(usual_us.saturating_mul(FACTOR)),
+                    None => limit_us.saturating_add(usual_us.saturating_mul(FACTOR)),
                 }
         });
         // The window of a host that has just returned still holds its absence.
@@ -153,7 +162,7 @@ pub(super) fn links(seen: &[Seen<'_>], spec: &ValidSpec) -> Links {
                 .median_us
                 .saturating_add(limit_us)
                 .saturating_mul(2)
-                .max(usual_us.saturating_mul(FACTOR));
+                .saturating_add(usual_us.saturating_mul(FACTOR));
             LinkFault::SlowEtcd {
                 median_us: etcd_round_trip_us(a, b).filter(|us| *us >= limit_us)?,
             }
@@ -168,7 +177,10 @@ pub(super) fn links(seen: &[Seen<'_>], spec: &ValidSpec) -> Links {
                 Some(fault @ (LinkFault::Lossy { .. } | LinkFault::Slow { .. })),
             )
             | (Some(fault), _) => sudden(fault),
-            (None, fault) => gradual(fault?, a.observation.busy || b.observation.busy),
+            (None, fault) => gradual(
+                fault?,
+                is_overloaded(seen) || a.observation.busy || b.observation.busy,
+            ),
         };
         Some(((a.id(), b.id()), finding))
     };
@@ -253,7 +265,9 @@ pub(super) fn hosts(seen: &[Seen<'_>], links: &Links) -> BTreeMap<u64, Finding<C
             .filter(|other| other.id() != host.id())
             .copied()
             .collect();
-        Some((host.id(), cause(host, &others, links)?))
+        let mut finding = cause(host, &others, links)?;
+        finding.is_excused |= finding.is_gradual && is_overloaded(seen);
+        Some((host.id(), finding))
     };
     seen.iter().filter_map(find).collect()
 }
@@ -279,9 +293,9 @@ fn cause(host: &Seen<'_>, others: &[Seen<'_>], links: &Links) -> Option<Finding<
     let is_excused = own.busy || own.starting;
     // A slow CPU delays every other probe too.
     let cpu_us = own.cpu.map_or(0, |cpu| cpu.median_us);
-    let disk = slowness(host, others, |found| found.disk, DISK_US)
+    let disk = slowness(host, others, |found| found.disk, (DISK_US, FACTOR))
         .map(|slowness| gradual(Cause::Disk(slowness), own.busy));
-    let cpu = slowness(host, others, |found| found.cpu, CPU_US)
+    let cpu = slowness(host, others, |found| found.cpu, (CPU_US, CPU_FACTOR))
         .map(|slowness| gradual(Cause::Cpu(slowness), is_excused));
     let is_only_disk = own
         .disk
@@ -290,7 +304,7 @@ fn cause(host: &Seen<'_>, others: &[Seen<'_>], links: &Links) -> Option<Finding<
     let has_good_links = others
         .iter()
         .all(|other| link_of(links, host, other).is_none());
-    let api = slowness(host, others, |found| found.api, API_US)
+    let api = slowness(host, others, |found| found.api, (API_US, FACTOR))
         .filter(|found| has_good_links && matches!(found, Slowness::Slow { .. }))
         .map(|slowness| gradual(Cause::ApiServer(slowness), is_excused));
     let local = if is_only_disk {
@@ -350,7 +364,7 @@ fn slowness(
     host: &Seen<'_>,
     others: &[Seen<'_>],
     timing: impl Fn(&Observation) -> Option<Timing>,
-    limit_us: u32,
+    (limit_us, factor): (u32, u32),
 ) -> Option<Slowness> {
     // Very slow probes are too few for the window.
     let measured = |of: &Seen<'_>| {
@@ -370,13 +384,13 @@ fn slowness(
             .filter_map(measured)
             .map(|found| found.late_ms),
     )?;
-    if own.median_us >= limit_us.max(usual_us.saturating_mul(FACTOR)) {
+    if own.median_us >= limit_us.saturating_add(usual_us.saturating_mul(factor)) {
         return Some(Slowness::Slow {
             median_us: own.median_us,
             usual_us,
         });
     }
-    let stalls_alone = own.late_ms / FACTOR >= usual_late_ms && usual_us < limit_us;
+    let stalls_alone = own.late_ms / factor >= usual_late_ms && usual_us < limit_us;
     (stalls(&own) && stalls_alone).then_some(Slowness::Stalls {
         count: own.late,
         total_ms: own.late_ms,

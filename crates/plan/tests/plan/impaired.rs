@@ -141,6 +141,8 @@ fn nothing_moves_if_all_are_alike_or_the_fault_is_explained() {
         // Most hosts look bad, so the measurement is in doubt.
         vec![Disk(1), Disk(2)],
         vec![Busy(1), Disk(1), Cpu(1), Slow(1, 2), Slow(1, 3)],
+        // Hosts that share an overloaded machine.
+        vec![Cpu(2), Cpu(3), Disk(1), Slow(1, 2), Slow(1, 3)],
         vec![Dead(2)],
     ] {
         for seed in [0, 0x1234_5678_9abc_def0, u64::MAX] {
