@@ -1,6 +1,6 @@
 //! Where the VIP, the leaderships and the balancers' connections belong, given the assessment.
 //!
-//! A role moves only to a host that stands strictly better. The holder is judged by its active faults, and a candidate also by those
+//! A role moves only to a host that stands strictly better. The holder is ranked by its active faults, and a candidate also by those
 //! that have just ended. So a role never moves back and forth, and stays where an operator has put it once a fault is over.
 
 use khactl_model::command::OperationKind;

@@ -202,7 +202,7 @@ fn below_level_3_and_in_report_mode_the_fault_is_only_named() {
         world.cluster.spec = parse(&yaml);
     };
     for limit in [reports, |world: &mut World| {
-        world.cluster.state.feature_level = 2
+        world.cluster.state.feature_level = 2;
     }] {
         let mut world = World::new(3, false);
         limit(&mut world);

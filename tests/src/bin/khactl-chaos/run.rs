@@ -27,8 +27,8 @@ const STABLE: Duration = Duration::from_secs(5);
 const COMMAND_LIMIT: Duration = Duration::from_mins(10);
 /// khactl's time to route around a fault.
 const REACTION: Duration = Duration::from_secs(20);
-/// After that, clients are judged if the fault lasts this much longer. A write that hangs ends by then.
-const JUDGED_MIN: Duration = Duration::from_secs(10);
+/// After that, clients are checked if the fault lasts this much longer. A write that hangs ends by then.
+const CHECKED_MIN: Duration = Duration::from_secs(10);
 /// Most writes must then be faster than this.
 const SLOW_WRITE: Duration = Duration::from_secs(1);
 /// The status must show a problem once a writer has not been served for this long.
@@ -198,15 +198,15 @@ impl<'a> Run<'a> {
 
     /// Lets a wave's faults last, and checks that khactl has routed around them.
     fn hold(&mut self, wave: &Wave, round: &Round) {
-        let judged_from_us = now_us() + micros(REACTION);
+        let checked_from_us = now_us() + micros(REACTION);
         self.supervise_for(wave.hold, round);
-        if wave.hold >= REACTION + JUDGED_MIN
+        if wave.hold >= REACTION + CHECKED_MIN
             && has_healthy_majority(round)
             && let Some(clients) = &self.clients
         {
-            let impeded = clients.impeded_since(judged_from_us, SLOW_WRITE);
+            let impeded = clients.impeded_since(checked_from_us, SLOW_WRITE);
             let impeded = Vec::from_iter(impeded.map(|text| format!("{text}: {:?}", wave.faults)));
-            self.report.add("long faults judged", 1);
+            self.report.add("long faults checked", 1);
             self.report.check("long faults not routed around", &impeded);
         }
     }

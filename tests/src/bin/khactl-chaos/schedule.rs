@@ -7,7 +7,7 @@ use clap::ValueEnum;
 
 /// A round's faults last from 1 s up to this, which is longer than every timeout that detects one.
 const HOLD_SECONDS_MAX: usize = 25;
-/// An impairment or a partition lasts from 1 s up to this, so that half of them outlast khactl's time to react by enough to be judged.
+/// An impairment or a partition lasts from 1 s up to this, so that half of them outlast khactl's time to react by enough to be checked.
 const LONG_HOLD_SECONDS_MAX: usize = 60;
 /// A second fault strikes up to this long after the first has ended, while the host recovers.
 const GAP_SECONDS_MAX: usize = 12;

@@ -249,7 +249,8 @@ impl Prober<'_> {
                 }
             }
             self.link(|link| {
-                link.largest_packet = (link.small_pass && passes < full).then_some(passes + headers)
+                link.largest_packet =
+                    (link.small_pass && passes < full).then_some(passes + headers);
             });
         }
     }
@@ -265,7 +266,7 @@ impl Prober<'_> {
             };
             self.link(|link| {
                 link.api_failing_since_ms =
-                    is_closed.then(|| link.api_failing_since_ms.unwrap_or(began_ms))
+                    is_closed.then(|| link.api_failing_since_ms.unwrap_or(began_ms));
             });
         }
     }
@@ -306,9 +307,9 @@ impl Prober<'_> {
             let took_us = monotonic().saturating_sub(began).as_micros();
             self.link(|link| {
                 if passes {
-                    link.etcd.succeed(took_us, time::boot_ms())
+                    link.etcd.succeed(took_us, time::boot_ms());
                 } else {
-                    link.etcd.fail()
+                    link.etcd.fail();
                 }
             });
         }
