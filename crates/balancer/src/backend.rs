@@ -8,7 +8,7 @@ use std::time::Duration;
 use khactl_sys::clock::monotonic;
 use tokio::sync::{Notify, watch};
 
-use crate::check_history::CheckHistory;
+use crate::check_history::{CheckHistory, Failure};
 use crate::config::{BackendConfig, HealthConfig};
 use crate::health::Health;
 use crate::latency::LatencyEwma;
@@ -58,15 +58,14 @@ struct State {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Unready {
     pub(crate) why: String,
-    /// The backend is shutting down: it finishes in-flight requests and accepts no new ones.
-    pub(crate) shutting_down: bool,
+    pub(crate) kind: Failure,
 }
 
 impl From<String> for Unready {
     fn from(why: String) -> Self {
         Self {
             why,
-            shutting_down: false,
+            kind: Failure::Broken,
         }
     }
 }
@@ -151,21 +150,20 @@ impl Backend {
         state.health.is_healthy().then_some(state.record)
     }
 
-    /// Resets an unhealthy backend's connections once a healthy one proves that the failure is isolated and any shutdown grace has
-    /// passed, and an evicted one's once another is available.
-    pub(crate) fn cut_if_failing_alone(&self, healthy: &[CheckHistory], any_available: bool) {
-        let begins = {
-            let mut state = self.state();
-            let at = monotonic();
-            let fails_alone = |other| state.record.fails_alone(other, at);
-            let now = (state.health.is_unhealthy() && healthy.iter().any(fails_alone))
-                || (state.config.evicted && state.config.draining && any_available);
-            let before = std::mem::replace(&mut state.cut_off, now);
-            now && !before
-        };
-        if begins {
-            self.cut();
-        }
+    /// An unhealthy backend's connections are reset once a healthy one proves that the failure is isolated and any grace period has
+    /// passed, and an evicted one's once another is available. Returns whether that begins now; the caller then calls [`Self::cut`].
+    pub(crate) fn begins_cut_off(&self, healthy: &[CheckHistory], any_available: bool) -> bool {
+        let mut state = self.state();
+        let at = monotonic();
+        let fails_alone = |other| state.record.fails_alone(other, at);
+        let now = (state.health.is_unhealthy() && healthy.iter().any(fails_alone))
+            || (state.config.evicted && state.config.draining && any_available);
+        let before = std::mem::replace(&mut state.cut_off, now);
+        now && !before
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.state().config.draining
     }
 
     /// Discards the check results when checks stop, since they would never be updated.
@@ -208,8 +206,8 @@ impl Backend {
         } else {
             Evidence::CheckFailed
         });
-        if result.as_ref().is_err_and(|unready| unready.shutting_down) {
-            state.record.note_shutdown(now);
+        if let Err(unready) = &result {
+            state.record.note_failure(unready.kind, now);
         }
         state.reason = match result {
             Err(unready) => unready.why,

@@ -1,16 +1,17 @@
 //! The balancer's thread-safe handle and shared state. [`BalancerTask`] does the work.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use khactl_sys::clock::monotonic;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use crate::backend::{Backend, BackendStatus, Choice};
 use crate::check_history::CheckHistory;
-use crate::clients::{Client, Clients};
+use crate::clients::{Client, ClientSet, Clients};
 use crate::config::{BalancerConfig, Limits, Method};
 use crate::half_open::{HalfOpen, HalfOpenClients};
 use crate::limit::{ConnectionLimit, descriptor_capacity, limit};
@@ -110,8 +111,8 @@ impl Balancer {
         self.shared.any_healthy.subscribe()
     }
 
-    /// The remote addresses of the open connections, except those that came by loopback. The receiver is notified when they change.
-    pub fn clients(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
+    /// The clients, except those that came by loopback. The receiver is notified when they change.
+    pub fn clients(&self) -> watch::Receiver<ClientSet> {
         self.shared.clients.subscribe()
     }
 
@@ -305,12 +306,21 @@ impl Shared {
                 .collect();
             let any_available = backends.iter().any(|backend| backend.is_available());
             for backend in &backends {
-                backend.cut_if_failing_alone(&healthy, any_available);
+                if backend.begins_cut_off(&healthy, any_available) {
+                    self.clients.note_cut(monotonic());
+                    backend.cut();
+                }
             }
             let changed = *present == healthy.is_empty();
             *present = !healthy.is_empty();
             changed
         });
+    }
+
+    pub(crate) fn another_drains(&self, backend: &Backend) -> bool {
+        self.backends()
+            .iter()
+            .any(|other| other.address() != backend.address() && other.is_draining())
     }
 
     /// Checks the healthy backends immediately, because another one became unhealthy.
@@ -331,6 +341,7 @@ impl Shared {
     /// address never had a listener.
     pub(crate) fn cut_clients_of(&self, local: IpAddr) -> Option<watch::Sender<u64>> {
         let cuts = self.listener_cuts().get(&local).cloned()?;
+        self.clients.note_cut(monotonic());
         cuts.send_modify(|count| *count += 1);
         Some(cuts)
     }

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::backend::{Backend, Unready};
+use crate::check_history::Failure;
 use crate::config::{BalancerConfig, HealthConfig};
 use crate::proxy;
 
@@ -64,7 +65,10 @@ impl Check {
         let deadline = self.health.timeout;
         match timeout(deadline, self.exchange(kept)).await {
             Ok(answer) => answer,
-            Err(_elapsed) => Err(format!("no answer within {} ms", deadline.as_millis()).into()),
+            Err(_elapsed) => Err(Unready {
+                why: format!("no answer within {} ms", deadline.as_millis()),
+                kind: Failure::Silent,
+            }),
         }
     }
 
@@ -94,7 +98,7 @@ impl Check {
         } else if String::from_utf8_lossy(&body).contains(SHUTDOWN_MARKER) {
             Err(Unready {
                 why: "it is shutting down".to_owned(),
-                shutting_down: true,
+                kind: Failure::ShuttingDown,
             })
         } else {
             Err(format!("answered {status}").into())

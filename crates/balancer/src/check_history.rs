@@ -14,6 +14,23 @@ use std::time::Duration;
 /// sends its clients away and waits for in-flight requests. Longer requests, such as watches, would delay its exit.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 
+/// The time for which a busy backend may stay unhealthy and keep its connections. Resetting them would fail requests that are about to
+/// succeed, and pass the load on to the next backend.
+const BUSY_GRACE: Duration = Duration::from_secs(3);
+
+/// What a failed check says about the backend's open connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// It refused, or answered with an error.
+    Broken,
+    /// It did not answer in time.
+    Silent,
+    /// It did not answer in time, but served a client meanwhile, or is receiving the clients of a draining backend.
+    Busy,
+    /// It finishes in-flight requests and accepts no new ones.
+    ShuttingDown,
+}
+
 /// The timestamps of one backend's check results, on CLOCK_MONOTONIC.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct CheckHistory {
@@ -25,6 +42,8 @@ pub(crate) struct CheckHistory {
     last_failure: Duration,
     /// When it first reported shutting down. It soon stops accepting connections, but finishes the open ones.
     shutdown: Option<Duration>,
+    /// Whether the last failed check found it busy.
+    busy: bool,
 }
 
 impl CheckHistory {
@@ -44,17 +63,21 @@ impl CheckHistory {
         }
     }
 
-    /// Records that the backend reported shutting down.
-    pub(crate) fn note_shutdown(&mut self, now: Duration) {
-        self.shutdown.get_or_insert(now);
+    /// Records how a check failed.
+    pub(crate) fn note_failure(&mut self, kind: Failure, now: Duration) {
+        self.busy = kind == Failure::Busy;
+        if kind == Failure::ShuttingDown {
+            self.shutdown.get_or_insert(now);
+        }
     }
 
     /// Whether `healthy` proves that this unhealthy backend fails alone: it was healthy at this backend's last failure, and passed a
-    /// check sent after this backend became unhealthy. Always false during the shutdown grace period.
+    /// check sent after this backend became unhealthy. Always false during a grace period.
     pub(crate) fn fails_alone(&self, healthy: &Self, now: Duration) -> bool {
         let in_grace = self
             .shutdown
-            .is_some_and(|since| now < since + SHUTDOWN_GRACE);
+            .is_some_and(|since| now < since + SHUTDOWN_GRACE)
+            || (self.busy && now < self.changed_at + BUSY_GRACE);
         !in_grace && healthy.changed_at <= self.last_failure && healthy.last_pass >= self.changed_at
     }
 }
@@ -87,12 +110,24 @@ mod tests {
     #[test]
     fn a_stopping_backend_gets_a_grace_period() {
         let mut shutdown = record(&[(500, 501, false, false), (1_000, 1_001, false, true)]);
-        shutdown.note_shutdown(ms(501));
-        shutdown.note_shutdown(ms(1_001));
+        shutdown.note_failure(Failure::ShuttingDown, ms(501));
+        shutdown.note_failure(Failure::ShuttingDown, ms(1_001));
         let healthy = record(&[(1_500, 1_501, true, false)]);
         for (now, expected) in [(3_500, false), (3_501, true)] {
             assert_eq!(shutdown.fails_alone(&healthy, ms(now)), expected);
         }
+    }
+
+    #[test]
+    fn a_busy_backend_keeps_its_connections_until_it_is_silent_or_the_grace_period_ends() {
+        let mut busy = record(&[(500, 1_000, false, false), (750, 1_250, false, true)]);
+        busy.note_failure(Failure::Busy, ms(1_250));
+        let healthy = record(&[(1_251, 1_252, true, false)]);
+        for (now, expected) in [(4_249, false), (4_250, true)] {
+            assert_eq!(busy.fails_alone(&healthy, ms(now)), expected);
+        }
+        busy.note_failure(Failure::Silent, ms(1_750));
+        assert!(busy.fails_alone(&healthy, ms(1_750)));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use crate::backend::{Backend, Unready};
 use crate::balancer::Shared;
 use crate::check::{Check, IdleConnection};
+use crate::check_history::Failure;
 use crate::config::HealthConfig;
 use crate::schedule::CheckSchedule;
 
@@ -26,8 +27,8 @@ pub(crate) async fn run_checks(
     let mut schedule = CheckSchedule::begin(&health, monotonic());
     let mut kept: Option<IdleConnection> = None;
     let send = |kept, cross_check| {
-        let (sent_at, answer) = (monotonic(), check.send(kept));
-        async move { (sent_at, cross_check, answer.await) }
+        let (sent_at, bytes, answer) = (monotonic(), backend.bytes_sent(), check.send(kept));
+        async move { (sent_at, bytes, cross_check, answer.await) }
     };
     let mut in_flight = FuturesUnordered::new();
     in_flight.push(send(None, false));
@@ -38,7 +39,7 @@ pub(crate) async fn run_checks(
         let cross_check = tokio::select! {
             // Prefer a response that arrived while this process was stalled, however late it is read.
             biased;
-            Some((sent_at, was_cross_check, answer)) = in_flight.next() => {
+            Some((sent_at, bytes, was_cross_check, answer)) = in_flight.next() => {
                 let result = match answer {
                     Ok(connection) => {
                         kept = Some(connection);
@@ -48,7 +49,13 @@ pub(crate) async fn run_checks(
                     }
                     // A failed cross-check only exonerates the other backend. This one's regular check follows.
                     Err(_) if was_cross_check => continue,
-                    Err(unready) => Err(unready),
+                    Err(mut unready) => {
+                        let works = backend.bytes_sent() != bytes || shared.another_drains(&backend);
+                        if unready.kind == Failure::Silent && works {
+                            unready.kind = Failure::Busy;
+                        }
+                        Err(unready)
+                    }
                 };
                 record_result(&shared, &backend, sent_at, result);
                 continue;

@@ -1,10 +1,15 @@
 //! Client connections, and the addresses of those that are connected to a VIP.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+
+/// How long a client stays listed after it may have been reset. The fault that caused the reset can also drop it, and then moves the VIP
+/// within this time.
+const RESET_UNCERTAIN_FOR: Duration = Duration::from_secs(30);
 
 /// A client connection that is being served.
 #[derive(Debug)]
@@ -19,9 +24,39 @@ pub(crate) struct Client {
     pub(crate) cut: watch::Receiver<u64>,
 }
 
-/// There is one VIP per IP family, so a client's address identifies its connection.
+/// The remote addresses of a balancer's connections. There is one VIP per IP family, so a client's address identifies its connection.
 #[derive(Debug, Default)]
-pub(crate) struct Clients(watch::Sender<BTreeSet<SocketAddr>>);
+pub struct ClientSet {
+    open: BTreeSet<SocketAddr>,
+    /// Those that were open when the balancer reset connections, and when that was, on CLOCK_MONOTONIC.
+    cut: BTreeMap<SocketAddr, Duration>,
+}
+
+impl ClientSet {
+    pub fn is_open(&self, address: SocketAddr) -> bool {
+        self.open.contains(&address)
+    }
+
+    /// The clients that may consider themselves connected: the open ones first, then those whose reset may have been lost.
+    pub fn waiting(&self, now: Duration) -> impl Iterator<Item = SocketAddr> {
+        let cut = self.cut.iter().filter(move |(address, at)| {
+            now < **at + RESET_UNCERTAIN_FOR && !self.open.contains(address)
+        });
+        self.open
+            .iter()
+            .copied()
+            .chain(cut.map(|(address, _)| *address))
+    }
+
+    fn note_cut(&mut self, now: Duration) {
+        self.cut.retain(|_, at| now < *at + RESET_UNCERTAIN_FOR);
+        self.cut
+            .extend(self.open.iter().map(|address| (*address, now)));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Clients(watch::Sender<ClientSet>);
 
 /// Keeps a client in the set until it is dropped.
 #[derive(Debug)]
@@ -34,14 +69,19 @@ impl Clients {
     /// `None` for a client of a loopback listener, whose connection cannot outlive this host.
     pub(crate) fn add(&self, address: SocketAddr, listener: SocketAddr) -> Option<Listed<'_>> {
         let added =
-            !listener.ip().is_loopback() && self.0.send_if_modified(|set| set.insert(address));
+            !listener.ip().is_loopback() && self.0.send_if_modified(|set| set.open.insert(address));
         added.then(|| Listed {
             clients: self,
             address,
         })
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
+    /// Call this before resetting connections.
+    pub(crate) fn note_cut(&self, now: Duration) {
+        self.0.send_modify(|set| set.note_cut(now));
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<ClientSet> {
         self.0.subscribe()
     }
 }
@@ -50,6 +90,25 @@ impl Drop for Listed<'_> {
     fn drop(&mut self) {
         self.clients
             .0
-            .send_if_modified(|set| set.remove(&self.address));
+            .send_if_modified(|set| set.open.remove(&self.address));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_was_reset_stays_listed_for_a_while_and_one_that_closed_does_not() {
+        let (clients, second) = (Clients::default(), Duration::from_secs);
+        let [vip, closes, reset] = [6443, 1, 2].map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
+        drop(clients.add(closes, vip));
+        let listed = clients.add(reset, vip);
+        clients.note_cut(second(100));
+        let waiting = |now| Vec::from_iter(clients.subscribe().borrow().waiting(second(now)));
+        assert_eq!(waiting(100), [reset]);
+        drop(listed);
+        assert!(!clients.subscribe().borrow().is_open(reset));
+        assert_eq!((waiting(129), waiting(130)), (vec![reset], vec![]));
     }
 }

@@ -36,6 +36,7 @@ mod worker;
 
 pub use backend::BackendStatus;
 pub use balancer::{Balancer, BalancerStatus, Suspension};
+pub use clients::ClientSet;
 pub use config::{BackendConfig, BalancerConfig, HealthConfig, Identity, Limits, Method, Scheme};
 pub use error::BalancerError;
 pub use health::Health;

@@ -180,10 +180,6 @@ impl Control {
             self.update_fitness(&mut state);
             state.instance.as_ref().and_then(|instance| {
                 let held = instance.status().holding;
-                // The VIP may be moving because the resets cannot reach the clients from here.
-                if held {
-                    self.orphans.withhold();
-                }
                 // Avoid preemption between the calls: the first starts refusing clients, but only the second starts the handover's
                 // timer.
                 uninterrupted(|| {
@@ -376,7 +372,6 @@ impl Control {
             .update(status.holding && (gone || link_down), boottime());
         let another_can = since >= lease && status.successor.is_some();
         if status.holding && (gone || (link_down && another_can)) {
-            self.orphans.withhold();
             self.reset_clients(instance);
             instance.hand_over(None);
         }

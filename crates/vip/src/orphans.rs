@@ -7,7 +7,6 @@ mod list;
 mod probe;
 mod shared;
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,9 +14,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::Stream;
-use khactl_balancer::Balancer;
+use khactl_balancer::{Balancer, ClientSet};
 use khactl_proto::v1;
-use khactl_sys::clock::boottime;
+use khactl_sys::clock::{boottime, monotonic};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -54,13 +53,11 @@ struct Tenure {
 /// The clients of this host and of previous holders.
 #[derive(Debug)]
 pub(crate) struct Orphans {
-    own: watch::Receiver<BTreeSet<SocketAddr>>,
+    own: watch::Receiver<ClientSet>,
     shared: Mutex<SharedClients>,
     /// Signals that another host's list was recorded.
     arrived: Notify,
     tenure: watch::Sender<Option<Tenure>>,
-    /// Until then, by `CLOCK_BOOTTIME`, no list is shared.
-    withheld_until: watch::Sender<Duration>,
     probes: AtomicU64,
 }
 
@@ -69,13 +66,12 @@ impl Orphans {
         Self::with_clients(balancer.clients())
     }
 
-    fn with_clients(own: watch::Receiver<BTreeSet<SocketAddr>>) -> Self {
+    fn with_clients(own: watch::Receiver<ClientSet>) -> Self {
         Self {
             own,
             shared: Mutex::default(),
             arrived: Notify::new(),
             tenure: watch::Sender::default(),
-            withheld_until: watch::Sender::default(),
             probes: AtomicU64::new(0),
         }
     }
@@ -99,17 +95,11 @@ impl Orphans {
             let clients = self
                 .own
                 .borrow()
-                .iter()
-                .copied()
+                .waiting(monotonic())
                 .take(list::CLIENTS_MAX)
                 .collect();
             self.shared().replace(tenure.host_id, clients, boottime());
         }
-    }
-
-    /// This host is about to drop clients that it may be unable to reach. The other hosts must keep their list until one has taken over.
-    pub(crate) fn withhold(&self) {
-        self.withheld_until.send_replace(boottime() + SHARE_AGAIN);
     }
 
     /// Records another host's clients; false if the list is malformed or too long.
@@ -139,20 +129,11 @@ impl Orphans {
 
     /// This host's clients, for as long as it holds the VIP.
     pub(crate) fn lists(&self) -> impl Stream<Item = v1::VipClientList> + use<> {
-        let start = (
-            self.tenure.subscribe(),
-            self.own.clone(),
-            self.withheld_until.subscribe(),
-            None,
-        );
-        futures::stream::unfold(start, |(mut tenure, mut own, withheld, pause)| async move {
+        let start = (self.tenure.subscribe(), self.own.clone(), None);
+        futures::stream::unfold(start, |(mut tenure, mut own, pause)| async move {
             if let Some(pause) = pause {
                 sleep(pause).await;
                 let _unchanged = timeout(SHARE_AGAIN, own.changed()).await;
-                let rest = withheld.borrow().saturating_sub(boottime());
-                if !rest.is_zero() {
-                    sleep(rest).await;
-                }
             }
             let host_id = tenure
                 .wait_for(Option::is_some)
@@ -163,16 +144,12 @@ impl Orphans {
             // The balancer waits while the set is borrowed, so it is only copied here.
             let clients: Vec<SocketAddr> = own
                 .borrow_and_update()
-                .iter()
-                .copied()
+                .waiting(monotonic())
                 .take(list::CLIENTS_MAX)
                 .collect();
             let pause =
                 SHARE_PAUSE.max(SHARE_PAUSE_PER_CLIENT * u32::try_from(clients.len()).ok()?);
-            Some((
-                list::encode(host_id, &clients),
-                (tenure, own, withheld, Some(pause)),
-            ))
+            Some((list::encode(host_id, &clients), (tenure, own, Some(pause))))
         })
     }
 
@@ -225,7 +202,7 @@ impl Orphans {
             for batch in clients.chunks(BATCH) {
                 for client in batch {
                     // The client may have reconnected from the same port.
-                    let served = self.own.borrow().contains(client);
+                    let served = self.own.borrow().is_open(*client);
                     let sent = !served && probers.iter().any(|prober| prober.send(*client, round));
                     self.probes.fetch_add(sent.into(), Ordering::Relaxed);
                 }
@@ -260,7 +237,7 @@ mod tests {
     /// Without listeners the rounds run, but open no socket.
     #[tokio::test]
     async fn the_holder_does_not_keep_a_list_that_arrives_after_the_takeover() {
-        let (_clients, own) = watch::channel(BTreeSet::new());
+        let (_clients, own) = watch::channel(ClientSet::default());
         let orphans = Orphans::with_clients(own);
         orphans.acquired(2, Vec::new(), false);
         let mut reset = std::pin::pin!(orphans.reset());

@@ -148,6 +148,29 @@ async fn a_stopping_backend_is_reset_after_its_grace_period() {
 }
 
 #[tokio::test]
+async fn a_backend_that_misses_its_checks_but_serves_is_reset_only_after_a_grace_period() {
+    let (servers, port, balancer, _owner) = three().await;
+    let mut client = connect(port).await;
+    while who(&mut client).await.expect("name") != "a" {
+        client = connect(port).await;
+    }
+    servers[0].stalls.store(true, Ordering::SeqCst);
+    let (began, mut healthy_at) = (monotonic(), monotonic());
+    loop {
+        let now = monotonic();
+        if balancer.status().backends[0].healthy {
+            healthy_at = now;
+        }
+        if who(&mut client).await.is_err() {
+            break;
+        }
+        assert!(now < began + TIMEOUT, "the client is never reset");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert!(monotonic() >= healthy_at + Duration::from_secs(3));
+}
+
+#[tokio::test]
 async fn servers_that_fail_and_recover_together_keep_their_connections() {
     let (servers, port, balancer, _owner) = three().await;
     let mut clients = Vec::new();

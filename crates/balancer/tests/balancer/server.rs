@@ -22,6 +22,8 @@ pub(crate) struct Server {
     pub(crate) ready: Arc<AtomicBool>,
     /// Makes `/readyz` report a shutdown.
     pub(crate) stops: Arc<AtomicBool>,
+    /// Leaves `/readyz` unanswered.
+    pub(crate) stalls: Arc<AtomicBool>,
     tasks: JoinSet<()>,
 }
 
@@ -39,8 +41,9 @@ impl Server {
         let address = listener.local_addr().expect("address");
         let ready = Arc::new(AtomicBool::new(true));
         let stops = Arc::new(AtomicBool::new(false));
+        let stalls = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
-        let state = (ready.clone(), stops.clone());
+        let state = (ready.clone(), stops.clone(), stalls.clone());
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             loop {
@@ -62,6 +65,7 @@ impl Server {
             address,
             ready,
             stops,
+            stalls,
             tasks,
         }
     }
@@ -86,7 +90,7 @@ impl Server {
 async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     name: &'static str,
-    (ready, stops): (Arc<AtomicBool>, Arc<AtomicBool>),
+    (ready, stops, stalls): (Arc<AtomicBool>, Arc<AtomicBool>, Arc<AtomicBool>),
 ) {
     let mut buffer = vec![0; 4096];
     while let Ok(read) = stream.read(&mut buffer).await {
@@ -94,6 +98,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             b"" => break,
             b"who\n" => name.into(),
             b"die\n" => return,
+            get if get.starts_with(b"GET /readyz ") && stalls.load(Ordering::SeqCst) => continue,
             get if get.starts_with(b"GET /readyz ") => {
                 let (status, body) = if stops.load(Ordering::SeqCst) {
                     // The response of kube-apiserver 1.20, shortened.
