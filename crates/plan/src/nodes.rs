@@ -108,7 +108,11 @@ pub fn sanitize(name: &str, report: &mut NodeReport) {
         &mut report.fetched_id,
         &mut report.kubelet_version,
         &mut report.containerd_version,
-    ] {
+        &mut report.rejected_id,
+    ]
+    .into_iter()
+    .chain(&mut report.imported_id)
+    {
         limit(field, REPORT_FIELD_MAX);
     }
     report.problems.truncate(REPORT_PROBLEMS_MAX);

@@ -138,6 +138,10 @@ pub struct NodeReport {
     pub config_id: String,
     /// The newest [`NodeConfig::id`] whose bundle is on the node.
     pub fetched_id: String,
+    /// The newest [`NodeConfig::id`] whose bundle's images containerd has. `None` from an agent that imports them only in its turn.
+    pub imported_id: Option<String>,
+    /// The [`NodeConfig::id`] on which containerd or the kubelet failed, so that the node has returned to `config_id`; otherwise empty.
+    pub rejected_id: String,
     pub kubelet_version: String,
     pub containerd_version: String,
     /// Everything that the node should run is running and healthy, including its network.
