@@ -1,10 +1,12 @@
 //! What khad and the node agents tell each other, and what the leader knows of the nodes. None of it enters the log.
 
 mod facts;
+mod paths;
 mod status;
 mod sync;
 
 pub use facts::{NODE_SILENT_MS, NodeFacts, NodeObject};
+pub use paths::{PATHS_MAX, PeerPath};
 pub use status::{NodeStatus, NodesSummary};
 pub use sync::{
     Desired, NetworkConfig, NodeConfig, NodeReport, Peer, SYNC_HOLD_MS, Trust, overlay_address,

@@ -105,7 +105,11 @@ impl Runtime {
             };
             let settled = outcome == Ok(true);
             let starting = outcome == Ok(false) && boottime() < last_event + START_TIMEOUT;
-            let Health { ready, problems } = health.borrow_and_update().clone();
+            let Health {
+                ready,
+                problems,
+                paths,
+            } = health.borrow_and_update().clone();
             // A lasting fault that has nothing to do with keys must not block a rotation.
             let keys_in_use = !starting
                 && !credentials::agent_is_due(&node, &desired.trust)
@@ -117,6 +121,7 @@ impl Runtime {
             node.update_report(|report| {
                 report.stopped = settled && desired.stop;
                 report.healthy = settled && !desired.stop && (ready || desired.network.is_none());
+                report.paths = paths;
                 report.reboot_required = khactl_host::reboot::is_required();
                 report.certificates_expire_at_ms = credentials::first_expiry_ms(&node);
                 if keys_in_use {

@@ -19,7 +19,7 @@ mod undo;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use khactl_model::nodes::{NetworkConfig, Peer};
+use khactl_model::nodes::{NetworkConfig, Peer, PeerPath};
 use khactl_model::spec::AddressPrefix;
 use khactl_model::status::Problem;
 use tokio::sync::{Mutex, watch};
@@ -62,6 +62,8 @@ pub struct Network {
 pub struct Health {
     pub ready: bool,
     pub problems: Vec<Problem>,
+    /// What the probes of other hosts have found.
+    pub paths: Vec<PeerPath>,
 }
 
 /// Sets up and repairs the network, and resets Pods' connections to a lost API server, until the sender of `wanted` is dropped.

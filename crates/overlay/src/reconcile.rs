@@ -99,6 +99,7 @@ impl Reconciler {
         Health {
             ready: result.unwrap_or(false),
             problems,
+            paths: Vec::new(),
         }
     }
 

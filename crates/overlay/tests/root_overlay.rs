@@ -178,7 +178,7 @@ impl Agent {
             *health.borrow(),
             Health {
                 ready: true,
-                problems: Vec::new()
+                ..Health::default()
             }
         );
         Self {

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::PeerPath;
 use crate::facts::Problem;
 use crate::spec::AddressPrefix;
 
@@ -153,6 +154,8 @@ pub struct NodeReport {
     /// It has obeyed [`Desired::stop`].
     pub stopped: bool,
     pub problems: Vec<Problem>,
+    /// At most [`super::PATHS_MAX`] paths of the built-in network, by address.
+    pub paths: Vec<PeerPath>,
 }
 
 #[cfg(test)]
