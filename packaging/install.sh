@@ -22,8 +22,8 @@ files() {
   for binary in usr/bin/*; do
     echo "$binary $PREFIX/bin/${binary##*/}"
   done
-  for unit in lib/systemd/system/*; do
-    echo "$unit $UNITS/${unit##*/}"
+  for unit in lib/systemd/system/*.service lib/systemd/system/*.d/*; do
+    [ ! -e "$unit" ] || echo "$unit $UNITS/${unit#lib/systemd/system/}"
   done
   printf '%s %s\n' usr/lib/khactl/stop-host "$PREFIX/bin/khactl-stop-host" \
     usr/share/bash-completion/completions/khactl "$PREFIX/share/bash-completion/completions/khactl" \
@@ -40,6 +40,7 @@ if [ "${1:-}" = --remove ]; then
     for agent in $agents; do systemctl disable --now "$agent.service" || true; done
   fi
   files | while read -r _ to; do rm -f "$to"; done
+  rmdir "$UNITS/system.slice.d" "$UNITS/user.slice.d" 2>/dev/null || true
   if $systemd; then systemctl daemon-reload; fi
   echo "install: removed; components and Pods keep running, and /etc/khactl, /var/lib/khactl, /var/lib/khactl-node and /var/log/khactl are kept"
   exit

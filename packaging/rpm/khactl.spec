@@ -30,7 +30,7 @@ mv usr/share/zsh/vendor-completions usr/share/zsh/site-functions
 # SELinux labels the files in libexec as binaries, but not those in lib.
 mkdir usr/libexec
 mv usr/lib/khactl usr/libexec/
-sed -i 's|/usr/lib/khactl/|/usr/libexec/khactl/|' usr/lib/systemd/system/*
+sed -i 's|/usr/lib/khactl/|/usr/libexec/khactl/|' usr/lib/systemd/system/*.service
 install -m 0755 "%{_sourcedir}/packaging/label-bundles" usr/libexec/khactl/
 install -D -m 0644 -t usr/share/licenses/khactl "%{_sourcedir}/LICENSE"
 
