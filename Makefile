@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube build lab test test-all test-bench test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 test-arm64 docs machine-test vagrant-test
+.PHONY: help setup setup-build rocksdb kube build lab test test-all test-bench test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 test-arm64 docs machine-test machine-test-node vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -29,7 +29,7 @@ ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|wo
 SHELLCHECKED := scripts/arm64 scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
   tests/tests/e2e/firewalld.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
-  scripts/conformance scripts/debian-packages tests/conformance/*.sh
+  scripts/conformance scripts/debian-packages scripts/machine-* tests/conformance/*.sh
 KHACTL_NODES ?= $(or $(KHACTL_WORKERS),2)
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
@@ -188,9 +188,13 @@ sim: setup ## simulate the lease with five million seeds, and the life cycle wit
 	@$(ENV); KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-5000000} cargo nextest run --locked --profile soak -p khactl-lease --no-capture -E 'test(/^simulation::no_seed/)'
 	@$(ENV); KHACTL_LIFECYCLE_SEEDS=$${KHACTL_LIFECYCLE_SEEDS:-100000} cargo test --locked --release -p khactl-plan --test plan -- --nocapture lifecycle::
 
-machine-test: rocksdb ## tests that need a Debian kernel in QEMU: VLANs, bonds, the cgroup CPU controller, a kubelet on cgroup v2
+machine-test: rocksdb machine-test-node ## tests that need a Debian kernel in QEMU: machine-test-node, VLANs, bonds, the cgroup CPU controller
 	@scripts/setup vagrant
 	@scripts/machine test
+
+machine-test-node: $(if $(KHACTL_PROGRAMS),,build) kube ## join a QEMU machine with systemd and containerd 2 from the .deb; check its memory, metrics, reboot and reset (as root)
+	@scripts/setup machine
+	@scripts/machine-node
 
 vagrant-test: package kube ## boot three hosts (KHACTL_HOSTS) and a client with Vagrant and libvirt, and switch off the VIP's holder
 	@scripts/setup vagrant
