@@ -1,12 +1,17 @@
-//! Fetches node bundles from the leader, and selects the active one.
+//! Fetches node bundles from the leader, replaces their damaged files, and selects the active one.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use khactl_bundle::{MANIFEST, Manifest, Staging, digest};
+use khactl_bundle::node::IMAGE_PREFIX;
+use khactl_bundle::{BinaryEntry, MANIFEST, Manifest, Staging, digest};
 use khactl_errors::codes;
 use khactl_host::files;
+use khactl_plan::node_host::{Bundle, Image, Selection};
 use khactl_proto::v1::node_service_client::NodeServiceClient;
 use khactl_proto::v1::{DescribeNodeBundleRequest, PullProgramRequest};
 use tokio::io::AsyncWriteExt;
@@ -15,38 +20,82 @@ use tonic::transport::Channel;
 use crate::config::Config;
 use crate::error::{self, Context, Result};
 use crate::link::{CALL_TIMEOUT, call};
+use crate::runtime::ACTIVE;
 use crate::state::Node;
-use crate::tool;
+use crate::{store, tool};
 
 const FETCH: &str = "fetch the node bundle";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The inode and change time that each file had when its digest was right.
+type Verified = BTreeMap<PathBuf, (u64, i64, i64)>;
 
 pub(crate) fn directory(config: &Config, digest: &str) -> PathBuf {
     config.data("bundles").join(digest)
 }
 
-/// The manifest of a bundle whose files are all present. Their contents were verified when it was fetched.
+/// `None` if it is missing or damaged.
 pub(crate) fn manifest(config: &Config, digest: &str) -> Option<Manifest> {
-    let directory = directory(config, digest);
-    let manifest = Manifest::parse(&std::fs::read(directory.join(MANIFEST)).ok()?).ok()?;
-    let complete = manifest.programs.values().all(|entry| {
-        directory
-            .join(&entry.file)
-            .metadata()
-            .is_ok_and(|file| file.len() == entry.size)
-    });
-    complete.then_some(manifest)
+    let text = std::fs::read(directory(config, digest).join(MANIFEST)).ok()?;
+    Manifest::parse(&text)
+        .ok()
+        .filter(|_| digest::of_bytes(&text) == digest)
 }
 
-/// After each answer of the leader, fetches the desired bundle if it is missing.
+fn is_present(directory: &Path, entry: &BinaryEntry) -> bool {
+    let file = directory.join(&entry.file).metadata();
+    file.is_ok_and(|file| file.len() == entry.size && file.mode() & 0o100 != 0)
+}
+
+/// Describes every directory. A file's contents are left to [`run`], which removes it if they are wrong.
+pub(crate) fn observe(config: &Config) -> BTreeMap<String, Bundle> {
+    let names = tool::names_in(config.data("bundles")).into_iter();
+    names
+        .map(|name| (name.clone(), describe(config, &name).unwrap_or_default()))
+        .collect()
+}
+
+fn describe(config: &Config, digest: &str) -> Option<Bundle> {
+    let (manifest, directory) = (manifest(config, digest)?, directory(config, digest));
+    let has_all = |archives: bool| {
+        let entries = manifest.programs.iter();
+        entries
+            .filter(|(name, _)| name.starts_with(IMAGE_PREFIX) == archives)
+            .all(|(_, entry)| is_present(&directory, entry))
+    };
+    let images = manifest.images().map(|entry| Image {
+        name: store::qualified(&entry.version),
+        file: entry.file.display().to_string(),
+        archive: entry.sha256.clone(),
+    });
+    Some(Bundle {
+        has_binaries: has_all(false),
+        has_archives: has_all(true),
+        images: images.collect(),
+    })
+}
+
+/// After each answer of the leader, fetches what the desired and the active bundle lack.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut contact = node.contact.subscribe();
+    let mut verified = Verified::new();
     loop {
         let channel = contact.borrow_and_update().channel.clone();
-        if let (Some(channel), Some(wanted)) = (channel, node.current().desired.config) {
-            let error = Box::pin(fetch(&node, channel, &wanted.bundle_digest))
-                .await
-                .err();
+        if let Some(channel) = channel {
+            let active = node.load::<Selection>(ACTIVE).unwrap_or_default().config;
+            let configs = [node.current().desired.config, active];
+            let mut digests: Vec<String> = configs
+                .into_iter()
+                .flatten()
+                .map(|one| one.bundle_digest)
+                .collect();
+            digests.dedup();
+            let mut error = None;
+            for digest in &digests {
+                discard_damaged(&node.config, digest, &mut verified).await;
+                let fetched = Box::pin(fetch(&node, channel.clone(), digest)).await;
+                error = error.or(fetched.err());
+            }
             let failed = error.is_some();
             // The leader limits downloads, and waiting for one is no fault of this node.
             node.set_error(
@@ -62,11 +111,38 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
+/// Reads each file once after khanode's start, and again when it has changed.
+async fn discard_damaged(config: &Config, digest: &str, verified: &mut Verified) {
+    let entries = manifest(config, digest).map(|manifest| manifest.programs);
+    for entry in entries.unwrap_or_default().into_values() {
+        let path = directory(config, digest).join(&entry.file);
+        let Ok(file) = path.metadata() else { continue };
+        let stamp = (file.ino(), file.ctime(), file.ctime_nsec());
+        if verified.get(&path) == Some(&stamp) {
+            continue;
+        }
+        let owned = path.clone();
+        let found = tokio::task::spawn_blocking(move || digest::of_reader(File::open(owned)?));
+        match found.await {
+            Ok(Ok(found)) if found == entry.sha256 => {
+                verified.retain(|known, _| known.exists());
+                verified.insert(path, stamp);
+            }
+            Ok(Ok(_)) => {
+                tracing::warn!("{} is damaged; fetching it again", path.display());
+                // If this fails, the next pass finds the file again.
+                let _ = files::remove(path).await;
+            }
+            _ => {}
+        }
+    }
+}
+
 async fn fetch(node: &Node, channel: Channel, wanted: &str) -> Result<()> {
     if !digest::is_hex(wanted) {
         return Err(error::failed(FETCH, "the leader sent no valid digest"));
     }
-    if manifest(&node.config, wanted).is_some() {
+    if describe(&node.config, wanted).is_some_and(|one| one.has_binaries && one.has_archives) {
         return Ok(());
     }
     let mut client = NodeServiceClient::new(channel);
@@ -83,7 +159,9 @@ async fn fetch(node: &Node, channel: Channel, wanted: &str) -> Result<()> {
     }
     let target = directory(&node.config, wanted);
     let staging = Staging::begin(&target, &text).context(FETCH)?;
-    for (name, entry) in &staging.manifest().programs {
+    let mut missing = staging.manifest().programs.clone();
+    missing.retain(|_, entry| !is_present(&target, entry));
+    for (name, entry) in &missing {
         let (file, mut offset) = staging.open(name).context(FETCH)?;
         if offset >= entry.size {
             continue;
@@ -108,45 +186,53 @@ async fn fetch(node: &Node, channel: Channel, wanted: &str) -> Result<()> {
         file.flush().await.context(FETCH)?;
     }
     let _guard = node.uninterrupted.read().await;
-    // An incomplete copy would be in the way.
-    files::remove_tree(target).await.context(FETCH)?;
-    tokio::task::spawn_blocking(move || staging.commit().context(FETCH))
+    let install = move || {
+        if !target.exists() {
+            return staging.commit().context(FETCH);
+        }
+        // The other files stay in place, because running containers need runc.
+        for (name, entry) in missing {
+            staging.verify(&name).context(FETCH)?;
+            let file = File::open(staging.path(&name));
+            file.and_then(|file| file.sync_all()).context(FETCH)?;
+            std::fs::rename(staging.path(&name), target.join(entry.file)).context(FETCH)?;
+        }
+        std::fs::write(target.join(MANIFEST), text).context(FETCH)?;
+        staging.discard().context(FETCH)
+    };
+    tokio::task::spawn_blocking(install)
         .await
         .context(FETCH)??;
     node.wake.notify_one();
     Ok(())
 }
 
+/// The digest of the bundle that `bin` points at, or an empty string.
+pub(crate) fn linked(config: &Config) -> String {
+    let target = config.data("bin").read_link().unwrap_or_default();
+    let name = target.strip_prefix(config.data("bundles"));
+    name.map(|name| name.display().to_string())
+        .unwrap_or_default()
+}
+
 /// Points `bin` at the bundle. Running shims find runc through that link, so they do not need their own bundle.
 pub(crate) async fn activate(config: &Config, digest: &str) -> Result<()> {
     let action = "activate the node bundle";
-    let (target, link, temporary) = (
-        directory(config, digest),
-        config.data("bin"),
-        config.data("bin.new"),
-    );
-    if link.read_link().is_ok_and(|found| found == target) {
-        return Ok(());
-    }
+    let temporary = config.data("bin.new");
     files::remove(&temporary).await.context(action)?;
-    std::os::unix::fs::symlink(target, &temporary).context(action)?;
-    files::rename(temporary, link).await.context(action)
+    std::os::unix::fs::symlink(directory(config, digest), &temporary).context(action)?;
+    files::rename(temporary, config.data("bin"))
+        .await
+        .context(action)
 }
 
-/// Removes the bundles and partial downloads that are neither active nor desired.
-pub(crate) async fn prune(node: &Node, active: &str) -> Result<()> {
-    for name in tool::names_in(node.config.data("bundles")) {
-        if name != active
-            && node
-                .current()
-                .desired
-                .config
-                .is_some_and(|wanted| !name.contains(&wanted.bundle_digest))
-        {
-            files::remove_tree(directory(&node.config, &name))
-                .await
-                .context("remove an unused bundle")?;
-        }
+/// Keeps a bundle that has become the desired one since the plan was made.
+pub(crate) async fn remove(node: &Node, name: &str) -> Result<()> {
+    let wanted = node.current().desired.config;
+    if wanted.is_some_and(|wanted| name.contains(&wanted.bundle_digest)) {
+        return Ok(());
     }
-    Ok(())
+    files::remove_tree(directory(&node.config, name))
+        .await
+        .context("remove an unused bundle")
 }

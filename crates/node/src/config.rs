@@ -37,7 +37,7 @@ pub(crate) struct Config {
     root: PathBuf,
     pub(crate) data_dir: PathBuf,
     pub(crate) run_dir: PathBuf,
-    /// The host shares its kernel with a machine whose settings must not change.
+    /// The host shares its kernel and disk with a machine whose settings must not change. No fact shows that this is the intent.
     pub(crate) nested: bool,
 }
 
@@ -105,6 +105,11 @@ impl Config {
     /// The container runtime's state, which a reboot clears.
     pub(crate) fn runtime(&self, below: &str) -> PathBuf {
         self.host("run/khactl-node").join(below)
+    }
+
+    /// Where the kubelet's cAdvisor and other tools expect containerd.
+    pub(crate) fn standard_socket(&self) -> PathBuf {
+        self.host("run/containerd/containerd.sock")
     }
 
     pub(crate) fn log_dir(&self) -> PathBuf {

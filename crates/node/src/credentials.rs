@@ -48,6 +48,12 @@ pub(crate) fn kubelet_is_due(pem: &str, trust: &Trust) -> bool {
     )
 }
 
+/// Whether the contents of [`KUBELET_PEM`] have a certificate, but no usable key after it.
+pub(crate) fn lacks_key(pem: &str) -> bool {
+    pem.rsplit_once("-----END CERTIFICATE-----")
+        .is_some_and(|(_, key)| CertKey::from_pem("kubelet", key).is_err())
+}
+
 pub(crate) fn first_expiry_ms(node: &Node) -> Option<i64> {
     [AGENT_CERT, KUBELET_PEM]
         .into_iter()

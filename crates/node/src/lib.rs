@@ -8,11 +8,13 @@
 //! `runtime` uses only what is stored on the host, so a node starts and keeps running without its control plane.
 
 mod bundle;
+mod components;
 mod config;
 mod containers;
 mod credentials;
 mod daemon;
 mod error;
+mod host_ports;
 mod join;
 mod link;
 mod preflight;
@@ -22,6 +24,7 @@ mod runtime;
 mod service;
 mod settings;
 mod state;
+mod store;
 mod tool;
 pub mod volumes;
 

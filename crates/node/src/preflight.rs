@@ -1,13 +1,16 @@
 //! Checks whether this host can be a node, and changes nothing.
 
+use std::net::IpAddr;
+
 use khactl_errors::codes;
-use khactl_model::nodes::Desired;
+use khactl_model::nodes::{Desired, NodeConfig};
 use khactl_proto::v1::Finding;
 use khactl_proto::v1::finding::Level;
 use serde_json::Value;
 
 use crate::config::Config;
 use crate::error::{NodeError, Result};
+use crate::render::Platform;
 use crate::{settings, tool};
 
 /// Without `desired`, checks for a node with the default settings.
@@ -89,7 +92,32 @@ pub(crate) fn for_kubelet(config: &Config, desired: Option<&Desired>) -> Vec<Fin
             &other_installations(config),
             "stop and disable the other kubelet or containerd; on a kubeadm node, drain it and run `kubeadm reset`",
         ),
+        resolver(config, wanted),
     ]
+}
+
+/// In a Pod, a loopback address is the Pod's own, so CoreDNS forwards to itself and exits. Other Pods run, so this only warns.
+fn resolver(config: &Config, wanted: Option<&NodeConfig>) -> Finding {
+    let path = wanted
+        .and_then(|wanted| wanted.kubelet.get("resolvConf")?.as_str())
+        .filter(|path| !path.is_empty())
+        .unwrap_or_else(|| Platform::detect(config).resolv_conf());
+    let loopback: Vec<String> = tool::text(config.host(path.trim_start_matches('/')))
+        .lines()
+        .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next())
+        .filter(|text| text.parse::<IpAddr>().is_ok_and(|one| one.is_loopback()))
+        .map(|address| format!("{path} names {address}, so CoreDNS would exit on this node"))
+        .collect();
+    let mut found = finding(
+        "resolver",
+        codes::NODE_HOST_LOOPBACK_RESOLVER,
+        &loopback,
+        "set resolvConf in spec.addons.kubelet.config to a file that names the upstream servers on every node",
+    );
+    if !loopback.is_empty() {
+        found.set_level(Level::Warning);
+    }
+    found
 }
 
 fn other_installations(config: &Config) -> Vec<String> {
@@ -164,6 +192,23 @@ pub(crate) fn refuse_blocking(findings: &[Finding]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_loopback_resolver_is_named_unless_pods_use_another_file() {
+        let root = tempfile::tempdir().unwrap();
+        let config = Config::below(root.path());
+        config.put(
+            "etc/resolv.conf",
+            "# nameserver ::1\nnameserver 127.0.0.53\n",
+        );
+        let found = resolver(&config, None);
+        assert_eq!(found.level(), Level::Warning);
+        assert!(found.finding.contains("127.0.0.53") && !found.finding.contains("::1"));
+        let own = serde_json::from_str(r#"{"kubelet": {"resolvConf": "/etc/upstream"}}"#).unwrap();
+        assert_eq!(resolver(&config, Some(&own)).level(), Level::Ok);
+        config.put("run/systemd/resolve/resolv.conf", "nameserver 10.0.0.1\n");
+        assert_eq!(resolver(&config, None).level(), Level::Ok);
+    }
 
     #[test]
     fn preflight_names_everything_that_is_in_the_way() {

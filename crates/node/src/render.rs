@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use khactl_model::nodes::{Desired, NodeConfig};
+use rustix::thread::{CapabilitySet, capabilities};
 use serde_json::{Value, json};
 
 use crate::config::Config;
@@ -14,9 +15,11 @@ pub(crate) const HEALTH_PORT: u16 = 10248;
 
 /// The properties of the host that the configuration depends on.
 pub(crate) struct Platform {
-    systemd: bool,
+    pub(crate) systemd: bool,
     /// The host's resolver is systemd-resolved's loopback address, which Pods cannot reach.
     stub_resolver: bool,
+    /// A container or a user namespace may not allow that.
+    lowers_oom_scores: bool,
     pub(crate) snapshotter: &'static str,
 }
 
@@ -29,9 +32,27 @@ impl Platform {
             systemd: !config.nested && config.host("run/systemd/system").exists(),
             stub_resolver: config.host("run/systemd/resolve/resolv.conf").exists()
                 && tool::text(config.host("etc/resolv.conf")).contains("nameserver 127.0.0.53"),
+            lowers_oom_scores: capabilities(None)
+                .is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_RESOURCE))
+                && is_initial_user_namespace(config),
             snapshotter: if on_overlay { "native" } else { "overlayfs" },
         }
     }
+
+    /// The file that Pods take their name servers from, unless the spec names another.
+    pub(crate) fn resolv_conf(&self) -> &'static str {
+        if self.stub_resolver {
+            "/run/systemd/resolve/resolv.conf"
+        } else {
+            "/etc/resolv.conf"
+        }
+    }
+}
+
+/// It maps all user ids. A kernel without user namespaces has no map.
+fn is_initial_user_namespace(config: &Config) -> bool {
+    let map = tool::text(config.host("proc/self/uid_map"));
+    map.is_empty() || map.contains("4294967295")
 }
 
 /// Format version 2, which containerd 1.x reads and 2.x converts. Other network plug-ins expect the Pods' namespaces in /run/netns.
@@ -57,8 +78,8 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 address = {socket}
 [{cri}]
 sandbox_image = {pause}
-restrict_oom_score_adj = {nested}
-disable_apparmor = {nested}
+restrict_oom_score_adj = {restricted}
+disable_apparmor = false
 netns_mounts_under_state_dir = {builtin}
 [{cri}.containerd]
 snapshotter = "{snapshotter}"
@@ -79,7 +100,7 @@ config_path = {registries}
         state = quoted(config.runtime("containerd")),
         socket = quoted(config.runtime("containerd.sock")),
         pause = json!(pause_image),
-        nested = config.nested,
+        restricted = !platform.lowers_oom_scores,
         snapshotter = platform.snapshotter,
         runc = quoted(config.runtime("runc")),
         systemd = platform.systemd,
@@ -109,10 +130,13 @@ pub(crate) fn kubelet(config: &Config, platform: &Platform, wanted: &NodeConfig)
         "authorization": {"mode": "Webhook"},
         "clusterDNS": wanted.cluster_dns,
         "clusterDomain": wanted.cluster_domain,
-        "resolvConf": if platform.stub_resolver { "/run/systemd/resolve/resolv.conf" } else { "/etc/resolv.conf" },
+        "resolvConf": platform.resolv_conf(),
         "serverTLSBootstrap": true,
         "volumePluginDir": config.kubelet("volume-plugins").to_string_lossy(),
     });
+    if !platform.lowers_oom_scores {
+        settings["oomScoreAdj"] = json!(0);
+    }
     merge(&mut settings, &Value::Object(wanted.kubelet.clone()));
     let fixed = json!({
         "authentication": {"x509": {"clientCAFile": config.data(KUBERNETES_CA).to_string_lossy()}},
@@ -124,13 +148,12 @@ pub(crate) fn kubelet(config: &Config, platform: &Platform, wanted: &NodeConfig)
         "rotateCertificates": false,
     });
     merge(&mut settings, &fixed);
+    // The kernel's settings, its swap and the disk's usage are the machine's, which a nested host can neither change nor relieve.
     if config.nested {
         let nested = json!({
             "failCgroupV1": false,
             "failSwapOn": false,
             "protectKernelDefaults": true,
-            "oomScoreAdj": 0,
-            "makeIPTablesUtilChains": false,
             "imageGCHighThresholdPercent": 100,
             "evictionHard": {"nodefs.available": "0%", "nodefs.inodesFree": "0%", "imagefs.available": "0%", "imagefs.inodesFree": "0%"},
         });
@@ -209,6 +232,7 @@ mod tests {
     const PLATFORM: Platform = Platform {
         systemd: true,
         stub_resolver: true,
+        lowers_oom_scores: true,
         snapshotter: "overlayfs",
     };
 

@@ -13,7 +13,7 @@ use crate::{runtime, settings, tool, volumes};
 
 const CONTEXT: &str = "reset this node";
 /// The kubelet's directory may be a disk or a link that holds other files too, so only these are removed.
-const KUBELET_ENTRIES: [&str; 15] = [
+const KUBELET_ENTRIES: [&str; 16] = [
     "pods",
     "plugins",
     "plugins_registry",
@@ -28,6 +28,7 @@ const KUBELET_ENTRIES: [&str; 15] = [
     "dra_manager_state",
     "allocated_pods_state",
     "actuated_pods_state",
+    "pod_status_manager_state",
     "graceful_node_shutdown_state",
 ];
 const DATA_ENTRIES: [&str; 14] = [
@@ -144,6 +145,11 @@ fn owned_paths(config: &Config, logs: bool) -> Vec<PathBuf> {
         // Containers' root file systems come first, because they refer to the other directories.
         paths.push(config.host("run/khactl-node"));
         paths.extend(KUBELET_ENTRIES.map(|name| config.kubelet(name)));
+        // The kubelet writes it for a graceful shutdown.
+        paths.push(config.host("etc/systemd/logind.conf.d/99-kubelet.conf"));
+        if settings::has_socket_link(config) {
+            paths.push(config.standard_socket());
+        }
         if logs {
             paths.extend([
                 config.host("var/log/pods"),
@@ -209,5 +215,21 @@ mod tests {
         config.put("data/kubelet.yaml", "");
         volumes::remove(&owned_paths(&config, true)).await.unwrap();
         assert_eq!(tool::names_in(config.kubelet("")), ["notes"]);
+    }
+
+    #[tokio::test]
+    async fn the_socket_of_another_containerd_is_kept() {
+        let root = tempfile::tempdir().unwrap();
+        let config = Config::below(root.path());
+        let drop_in = "etc/systemd/logind.conf.d/99-kubelet.conf";
+        config.put("data/kubelet.yaml", "");
+        config.put(drop_in, "");
+        settings::link_socket(&config).unwrap();
+        volumes::remove(&owned_paths(&config, false)).await.unwrap();
+        assert!(tool::is_missing(config.standard_socket()) && !config.host(drop_in).exists());
+        config.put("data/kubelet.yaml", "");
+        config.put("run/containerd/containerd.sock", "");
+        volumes::remove(&owned_paths(&config, false)).await.unwrap();
+        assert!(config.standard_socket().exists());
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use khactl_bundle::digest;
 use khactl_bundle::node::CNI_PLUGINS;
+use khactl_model::nodes::Desired;
 use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
@@ -46,9 +47,35 @@ pub(crate) fn unloaded_modules(config: &Config, pods: bool, builtin: bool) -> Ve
     .collect()
 }
 
-pub(crate) async fn prepare_kernel(node: &Node, pods: bool, builtin: bool) -> Result<()> {
+/// What [`prepare_kernel`] would change. The built-in network keeps forwarding on by itself.
+pub(crate) fn kernel_gaps(config: &Config, pods: bool, desired: &Desired) -> Vec<String> {
+    let builtin = desired.network.is_some();
+    let mut gaps = unloaded_modules(config, pods, builtin);
+    for range in desired.pod_cidrs.iter().filter(|_| pods && !builtin) {
+        let name = if range.address().is_ipv4() {
+            "ipv4/ip_forward"
+        } else {
+            "ipv6/conf/all/forwarding"
+        };
+        if tool::text(config.host("proc/sys/net").join(name)).trim() != "1" {
+            gaps.push(name);
+        }
+    }
+    gaps.into_iter().map(str::to_owned).collect()
+}
+
+/// A damaged record must not keep the node from running. A reset then leaves the settings that it held.
+fn load_undo(node: &Node) -> Undo {
+    node.load(UNDO).unwrap_or_else(|error| {
+        tracing::warn!(%error, "the host's original settings are lost");
+        Undo::default()
+    })
+}
+
+pub(crate) async fn prepare_kernel(node: &Node, pods: bool, desired: &Desired) -> Result<()> {
+    let builtin = desired.network.is_some();
     let modules = unloaded_modules(&node.config, pods, builtin);
-    let mut undo: Undo = node.load(UNDO)?;
+    let mut undo = load_undo(node);
     undo.modules
         .extend(modules.iter().copied().map(str::to_owned));
     if pods && !node.config.nested {
@@ -62,7 +89,32 @@ pub(crate) async fn prepare_kernel(node: &Node, pods: bool, builtin: bool) -> Re
     for module in modules {
         tool::run("modprobe", &[module]).await?;
     }
+    if pods && !builtin {
+        khactl_overlay::enable_forwarding(&node.config.overlay(), &desired.pod_cidrs)
+            .context("enable IP forwarding")?;
+    }
     Ok(())
+}
+
+/// cAdvisor reads the containers' labels from the standard socket, and no setting of the kubelet changes that.
+pub(crate) fn link_socket(config: &Config) -> Result<()> {
+    let action = "link containerd's standard socket";
+    std::fs::create_dir_all(config.host("run/containerd")).context(action)?;
+    std::os::unix::fs::symlink(config.runtime("containerd.sock"), config.standard_socket())
+        .context(action)
+}
+
+/// Whether the standard socket is khanode's link, and not the socket of another containerd.
+pub(crate) fn has_socket_link(config: &Config) -> bool {
+    let target = config.standard_socket().read_link();
+    target.is_ok_and(|target| target == config.runtime("containerd.sock"))
+}
+
+pub(crate) fn lacks_plugins(config: &Config) -> bool {
+    let directory = config.host("opt/cni/bin");
+    CNI_PLUGINS
+        .iter()
+        .any(|name| tool::is_missing(directory.join(name)))
 }
 
 /// Adds the plug-ins that another network expects and the host lacks.
@@ -72,7 +124,7 @@ pub(crate) async fn add_plugins(node: &Node) -> Result<()> {
         if target.symlink_metadata().is_err() {
             let contents = std::fs::read(node.config.data("bin").join(name))
                 .context("read a CNI plug-in of the bundle")?;
-            let mut undo: Undo = node.load(UNDO)?;
+            let mut undo = load_undo(node);
             undo.plugins
                 .insert(name.to_owned(), digest::of_bytes(&contents));
             node.store(UNDO, &undo).await?;

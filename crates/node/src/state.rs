@@ -55,6 +55,7 @@ pub(crate) struct Node {
     pub(crate) tasks: Mutex<JoinSet<()>>,
     /// Held for reading around work that would continue on another thread if its task were cancelled.
     pub(crate) uninterrupted: RwLock<()>,
+    processes: Mutex<Option<Processes>>,
 }
 
 impl Node {
@@ -69,6 +70,7 @@ impl Node {
             wake: Notify::new(),
             tasks: Mutex::default(),
             uninterrupted: RwLock::default(),
+            processes: Mutex::default(),
         };
         let stored = node.load::<Membership>(MEMBERSHIP);
         node.set_error("state", stored.as_ref().err().cloned());
@@ -86,20 +88,25 @@ impl Node {
     pub(crate) async fn halt(&self, tasks: &mut JoinSet<()>) {
         let _exclusive = self.uninterrupted.write().await;
         tasks.shutdown().await;
+        *self.processes.lock().await = None;
         self.contact.send_replace(Contact::default());
         self.problems.send_replace(BTreeMap::new());
         self.report.send_replace(idle_report());
     }
 
-    /// Opens the supervisor and adopts what runs. Its id differs from khad's, so neither sees the other's processes.
+    /// The one supervisor, which adopts what runs when it is opened. Its id differs from khad's, so neither sees the other's processes.
     pub(crate) async fn processes(&self) -> Result<Processes> {
+        let mut opened = self.processes.lock().await;
+        if let Some(processes) = &*opened {
+            return Ok(processes.clone());
+        }
         let action = "find containerd and the kubelet";
         let names = [ProcessName::Containerd, ProcessName::Kubelet];
         let processes = Processes::open_for(&names, &self.config.data_dir, &self.config.log_dir())
             .await
             .context(action)?;
         processes.adopt_all("").await.context(action)?;
-        Ok(processes)
+        Ok(opened.insert(processes).clone())
     }
 
     /// A missing file yields the default value.
@@ -199,6 +206,7 @@ fn idle_report() -> NodeReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot_id: khactl_sys::boot::id().unwrap_or_default(),
         can_reboot: khactl_host::reboot::is_possible(),
+        imported_id: Some(String::new()),
         ..NodeReport::default()
     }
 }

@@ -2,8 +2,8 @@
 //! wake-up. One file per component; never reads a clock, a file or the network, and keeps no
 //! state of its own.
 //!
-//! [`plan_host`] plans the work of one host, and [`plan_cluster`] that of the leader. Both are level-triggered: they compare the
-//! observed state with the desired state, so a lost or repeated effect is harmless.
+//! [`plan_host`] plans the work of one host, [`plan_cluster`] that of the leader, and [`node_host::plan_node`] that of a node agent.
+//! All are level-triggered: they compare the observed state with the desired state, so a lost or repeated effect is harmless.
 //!
 //! The modules form layers, which docs/architecture.md lists and `scripts/layers` checks.
 
@@ -16,6 +16,7 @@ mod host;
 mod leader;
 pub mod maintenance;
 pub mod monitoring;
+pub mod node_host;
 pub mod nodes;
 pub mod operation;
 pub mod preflight;

@@ -24,12 +24,27 @@ sections! {
             "Fix the reported cause. See `journalctl -u khanode` on the node.";
         NODE_HOST_PROCESS_DOWN = "KHA4207",
             "containerd or the kubelet keeps exiting, or does not pass its health check.",
-            "See `containerd.log` or `kubelet.log` in `/var/log/khactl` on the node.";
+            "Run `khactl logs containerd` or `khactl logs kubelet` on the node. If the process hangs, run `khactl restart` for it there.";
         NODE_HOST_IN_USE = "KHA4208",
             "The node was not reset, because its cluster is not known to have removed it.",
             "Run `khactl remove` for it on a control-plane host, which drains it. Or use `khactl reset --force`.";
         NODE_HOST_STILL_MOUNTED = "KHA4209",
             "A file system is still mounted in a directory that a reset deletes. The node is stopped, and no file was deleted.",
             "Stop what uses the mount, unmount it, and run `khactl reset` again. `--force` does not skip this check.";
+        NODE_HOST_LOOPBACK_RESOLVER = "KHA4210",
+            "The file from which Pods take their name servers names a loopback address. CoreDNS would forward to itself, and exit.",
+            "Set `resolvConf` in `spec.addons.kubelet.config` to a file that names the upstream servers on every node.";
+        NODE_HOST_SANDBOXES_FAIL = "KHA4211",
+            "For at least 15 s, every attempt to start a Pod's sandbox on the node has failed.",
+            "Follow the advice for the reported cause. `khactl logs containerd` on the node shows the error.";
+        NODE_HOST_CONFIG_REJECTED = "KHA4212",
+            "containerd or the kubelet failed with a new bundle or kubelet configuration, so the node has returned to the previous one.",
+            "Run `khactl logs kubelet` or `khactl logs containerd` on the node, and correct the spec.";
+        NODE_HOST_STATE_DAMAGED = "KHA4213",
+            "containerd's state is damaged, although khanode has rebuilt it three times within an hour.",
+            "Check the node's disk. Then `systemctl restart khanode` rebuilds the state, which restarts the node's Pods.";
+        NODE_HOST_PORTS_UNMAPPED = "KHA4214",
+            "The rules for Pods' host ports are missing from the packet filter, and khanode cannot restore them.",
+            "Check that `iptables -t nat -S` works on the node, or delete the Pods that have a `hostPort`.";
     }
 }

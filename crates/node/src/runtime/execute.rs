@@ -1,0 +1,158 @@
+//! Executes the effects of a plan.
+
+use khactl_host::files;
+use khactl_host::process::ProcessName;
+use khactl_model::nodes::Desired;
+use khactl_plan::node_host::{Daemon, Effect, Plan, Selection};
+
+use super::observe::Observation;
+use super::{ACTIVE, Runtime, STOP_GRACE, launch, now_ms, process_name, stop};
+use crate::credentials::KUBELET_PEM;
+use crate::error::{self, Context, Result};
+use crate::{bundle, host_ports, preflight, settings, store, tool};
+
+impl Runtime {
+    /// Adds the failures to the plan's problems.
+    pub(super) async fn execute_all(
+        &mut self,
+        desired: &Desired,
+        observed: &Observation,
+        plan: &mut Plan,
+    ) {
+        let mut reported = false;
+        for effect in &plan.effects {
+            let error = Box::pin(self.execute(desired, observed, effect))
+                .await
+                .err();
+            let blocks = error.is_some() && effect.is_required();
+            let problem = error.map(|error| error.problem("action"));
+            // One cause, such as a full disk, often makes many effects fail.
+            if let Some(problem) = self.history.record(effect, problem, now_ms())
+                && (blocks || !reported)
+            {
+                plan.problems
+                    .retain(|other| other.subject != problem.subject);
+                plan.problems.push(problem);
+                reported = true;
+            }
+            if blocks {
+                plan.settled = false;
+                return;
+            }
+        }
+    }
+
+    async fn execute(
+        &mut self,
+        desired: &Desired,
+        observed: &Observation,
+        effect: &Effect,
+    ) -> Result<()> {
+        let node = self.node.clone();
+        let config = &node.config;
+        match effect {
+            Effect::StopAll => {
+                tracing::warn!(
+                    "stopping this node's Pods: it is being removed, or its pod ranges have changed"
+                );
+                stop(&node, &self.processes).await
+            }
+            Effect::Claim { check } => {
+                if *check {
+                    preflight::refuse_blocking(&preflight::for_kubelet(config, Some(desired)))?;
+                }
+                node.write("kubelet.yaml", "").await
+            }
+            Effect::PrepareKernel { pods, .. } => {
+                settings::prepare_kernel(&node, *pods, desired).await
+            }
+            Effect::Connect => {
+                self.network.send_replace(observed.network.clone());
+                Ok(())
+            }
+            Effect::Select(selection) => {
+                node.store(ACTIVE, selection).await?;
+                self.selection = Selection::clone(selection);
+                Ok(())
+            }
+            Effect::LinkBundle(digest) => bundle::activate(config, digest).await,
+            Effect::RemoveBundle(name) => bundle::remove(&node, name).await,
+            Effect::Write(name) => node.write(name, &observed.files[name]).await,
+            Effect::RemoveMirror(registry) => {
+                files::remove_tree(config.data("registries").join(registry))
+                    .await
+                    .context("remove a registry mirror")
+            }
+            Effect::AddPlugins => settings::add_plugins(&node).await,
+            Effect::LinkSocket => {
+                settings::link_socket(config)?;
+                // The kubelet looks for it only when it starts.
+                self.stop_process(Daemon::Kubelet).await
+            }
+            Effect::Start(daemon) => self.start_process(*daemon, observed).await,
+            Effect::Stop(daemon) => self.stop_process(*daemon).await,
+            Effect::ResetRuntime => self.reset_runtime().await,
+            Effect::Import { bundle, image } => {
+                store::import(config, bundle, image, observed.platform.snapshotter).await
+            }
+            Effect::Unpin(name) => store::unpin(config, name).await,
+            Effect::RemoveKubeletFile(name) => {
+                tracing::warn!("removing the kubelet's {name}, which is outdated or damaged");
+                files::remove(config.kubelet(name))
+                    .await
+                    .context("remove a file of the kubelet")
+            }
+            Effect::DiscardCredentials => {
+                tracing::warn!("the kubelet's key is damaged; requesting a new certificate");
+                files::remove(config.data(KUBELET_PEM))
+                    .await
+                    .context("remove the kubelet's damaged key")
+            }
+            Effect::MapPorts(sandboxes) => {
+                tracing::warn!("restoring the host ports of {} Pods", sandboxes.len());
+                self.ports = None;
+                host_ports::restore(config, &launch::path_variable(config), sandboxes).await
+            }
+        }
+    }
+
+    async fn start_process(&mut self, daemon: Daemon, observed: &Observation) -> Result<()> {
+        let action = format!("start {daemon}");
+        let launch = observed
+            .launches
+            .get(&daemon)
+            .ok_or_else(|| error::failed(&action, "the node bundle has no manifest"))?;
+        for (name, text) in &launch.files {
+            self.node.write(name, text).await?;
+        }
+        std::fs::create_dir_all(self.node.config.log_dir()).context(&action)?;
+        self.log_starts
+            .insert(daemon, tool::size(&self.log(daemon)));
+        let _guard = self.node.uninterrupted.read().await;
+        Box::pin(self.processes.ensure(launch.spec.clone()))
+            .await
+            .context(&action)?;
+        Ok(())
+    }
+
+    async fn stop_process(&self, daemon: Daemon) -> Result<()> {
+        self.processes
+            .stop(process_name(daemon), STOP_GRACE)
+            .await
+            .context(&format!("stop {daemon}"))
+    }
+
+    async fn reset_runtime(&self) -> Result<()> {
+        tracing::warn!(
+            "containerd's state is lost or damaged; rebuilding it, which restarts this node's Pods"
+        );
+        let config = &self.node.config;
+        stop(&self.node, &self.processes).await?;
+        self.processes
+            .kill_descendants(ProcessName::Containerd)
+            .await
+            .context("stop containerd's shims")?;
+        host_ports::forget_all(config, &launch::path_variable(config)).await;
+        store::clear(config).await
+    }
+}

@@ -1,0 +1,180 @@
+//! The command lines and files that containerd and the kubelet run with.
+
+use std::path::Path;
+
+use khactl_bundle::node::PAUSE_IMAGE;
+use khactl_bundle::{Manifest, digest};
+use khactl_errors::codes;
+use khactl_host::network;
+use khactl_host::process::{ProcessName, ProcessSpec};
+use khactl_model::nodes::{Desired, NodeConfig};
+
+use crate::bundle;
+use crate::config::Config;
+use crate::credentials::KUBERNETES_CA;
+use crate::error::{self, Context, NodeError, Result};
+use crate::render::{self, Platform};
+use crate::state::Membership;
+
+const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+pub(super) struct Launch {
+    pub(super) spec: ProcessSpec<ProcessName>,
+    /// The names below the data directory, and the contents.
+    pub(super) files: Vec<(&'static str, String)>,
+}
+
+pub(super) fn containerd(
+    config: &Config,
+    platform: &Platform,
+    desired: &Desired,
+    current: &NodeConfig,
+    manifest: &Manifest,
+) -> Launch {
+    let pause = manifest
+        .programs
+        .get(PAUSE_IMAGE)
+        .map_or(&current.pause_image, |entry| &entry.version);
+    let text = render::containerd(config, platform, pause, desired.network.is_some());
+    let args = vec![format!(
+        "--config={}",
+        config.data("containerd.toml").display()
+    )];
+    Launch {
+        spec: spec(config, ProcessName::Containerd, current, args, &text),
+        files: vec![("containerd.toml", text)],
+    }
+}
+
+pub(super) fn kubelet(
+    config: &Config,
+    platform: &Platform,
+    membership: &Membership,
+    current: &NodeConfig,
+    pem: &str,
+) -> Result<Launch> {
+    let action = "start the kubelet";
+    let desired = &membership.desired;
+    let address = desired
+        .address
+        .ok_or_else(|| error::failed(action, "this node has no recorded address"))?;
+    let interfaces = network::interfaces().context(action)?;
+    let Some((interface, _)) = network::interface_of(&interfaces, address) else {
+        let advice = "restore the address, or run `khactl join` with a new token";
+        return Err(NodeError::new(
+            codes::ADDRESS_NOT_ON_HOST,
+            action,
+            format!("this host does not have its recorded address {address}"),
+            advice,
+        ));
+    };
+    let ips: Vec<String> = render::node_ips(address, desired, &interface.addresses)
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    let ca = &desired.trust.kubernetes_ca_pem;
+    let host = khactl_plan::nodes::protection::HostFacts {
+        memory_mib: khactl_host::memory::total_mib(),
+        member: membership.token_id.is_none(),
+        systemd: platform.systemd,
+    };
+    let protected = khactl_plan::nodes::protection::apply(current, host);
+    let text = format!("{:#}\n", render::kubelet(config, platform, &protected));
+    let kubeconfig = format!("{:#}\n", render::kubeconfig(config, &desired.api_server));
+    let args = vec![
+        format!("--config={}", config.data("kubelet.yaml").display()),
+        format!("--kubeconfig={}", config.data("kubelet.conf").display()),
+        format!("--hostname-override={}", membership.name),
+        format!("--node-ip={}", ips.join(",")),
+    ];
+    // A kubelet registers only when it starts, and its Node may be missing after a restore or another join.
+    let registration = (
+        desired.trust.restored_at_ms,
+        desired.last_restore,
+        membership.token_id.as_deref().unwrap_or_default(),
+    );
+    let inputs = format!("{text}{kubeconfig}{ca}{pem}{registration:?}");
+    let mut spec = spec(config, ProcessName::Kubelet, current, args, &inputs);
+    // Not in the digest: the leader changes the taints of a registered Node.
+    if !desired.taints.is_empty() {
+        spec.args.push(format!(
+            "--register-with-taints={}",
+            desired.taints.join(",")
+        ));
+    }
+    Ok(Launch {
+        spec,
+        files: vec![
+            (KUBERNETES_CA, ca.clone()),
+            ("kubelet.yaml", text),
+            ("kubelet.conf", kubeconfig),
+        ],
+    })
+}
+
+/// A change of the bundle, `args` or `inputs` restarts the process.
+fn spec(
+    config: &Config,
+    name: ProcessName,
+    current: &NodeConfig,
+    args: Vec<String>,
+    inputs: &str,
+) -> ProcessSpec<ProcessName> {
+    let mut env = vec![("PATH".to_owned(), path_variable(config))];
+    if name == ProcessName::Containerd {
+        for key in ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"] {
+            env.extend(std::env::var(key).ok().map(|value| (key.to_owned(), value)));
+        }
+    }
+    ProcessSpec {
+        name,
+        program: bundle::directory(config, &current.bundle_digest).join(name.as_str()),
+        digest: digest::of_bytes(
+            format!("{}{args:?}{env:?}{inputs}", current.bundle_digest).as_bytes(),
+        ),
+        args,
+        env,
+        user: None,
+    }
+}
+
+/// The `PATH` of containerd and the kubelet, and so of the CNI plug-ins.
+pub(super) fn path_variable(config: &Config) -> String {
+    let inherited = std::env::var("PATH").unwrap_or_default();
+    format!(
+        "{}:{}",
+        config.data("bin").display(),
+        search_path(&inherited)
+    )
+}
+
+/// The standard directories, and the one in which khanode's own `PATH` has iptables: preflight accepts it there, and portmap runs it.
+/// The rest of `inherited` is left out, because a different value restarts containerd and the kubelet.
+fn search_path(inherited: &str) -> String {
+    inherited
+        .split(':')
+        .find(|directory| Path::new(directory).join("iptables").is_file())
+        .filter(|directory| !SEARCH_PATH.split(':').any(|known| known == *directory))
+        .map_or_else(
+            || SEARCH_PATH.to_owned(),
+            |directory| format!("{SEARCH_PATH}:{directory}"),
+        )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_directory_of_iptables_extends_the_search_path() {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path().display();
+        let inherited = format!("/nonexistent:{directory}:{SEARCH_PATH}");
+        assert_eq!(search_path(&inherited), SEARCH_PATH);
+        std::fs::write(scratch.path().join("iptables"), "").unwrap();
+        assert_eq!(
+            search_path(&inherited),
+            format!("{SEARCH_PATH}:{directory}")
+        );
+    }
+}

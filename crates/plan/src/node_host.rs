@@ -1,0 +1,319 @@
+//! What khanode does on its own host. [`plan_node`] compares the desired state with the [`Facts`], so an effect that is lost or
+//! undone is planned again.
+
+mod facts;
+mod history;
+mod images;
+mod output;
+mod problems;
+mod selection;
+#[cfg(test)]
+mod tests;
+
+use khactl_model::facts::Problem;
+use khactl_model::nodes::{Desired, NodeConfig};
+
+pub use facts::{Bundle, Daemon, Facts, Image, Process, ServingCertificate, Store, StoredImage};
+pub use history::History;
+pub use output::KUBELET_STATE_FILES;
+pub use selection::{Rejection, Selection};
+
+/// How long a process may take to pass its health check.
+pub const START_TIMEOUT_MS: u64 = 60_000;
+/// The shortest time between two attempts that are costly.
+const RETRY_MS: u64 = 20_000;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// Stops the kubelet, containerd and every container.
+    StopAll,
+    /// Takes the kubelet's directory. With `check`, the host must pass preflight first.
+    Claim {
+        check: bool,
+    },
+    PrepareKernel {
+        pods: bool,
+        gaps: Vec<String>,
+    },
+    /// Passes the desired network to the overlay.
+    Connect,
+    Select(Box<Selection>),
+    /// Makes this bundle's binaries the ones that shims and containerd find.
+    LinkBundle(String),
+    RemoveBundle(String),
+    /// Writes one of [`Facts::stale_files`].
+    Write(String),
+    RemoveMirror(String),
+    AddPlugins,
+    /// Makes containerd reachable at its standard path.
+    LinkSocket,
+    /// Starts the process, or replaces one that has other inputs.
+    Start(Daemon),
+    Stop(Daemon),
+    /// Stops everything, and deletes containerd's images and containers. It never touches a volume.
+    ResetRuntime,
+    /// Imports an image of a bundle, and pins it.
+    Import {
+        bundle: String,
+        image: Image,
+    },
+    Unpin(String),
+    /// Removes a file below the kubelet's directory, which the kubelet creates again.
+    RemoveKubeletFile(&'static str),
+    /// Removes the kubelet's client certificate, so that a new one is requested.
+    DiscardCredentials,
+    /// Restores the host ports of these sandboxes.
+    MapPorts(Vec<String>),
+}
+
+impl Effect {
+    /// Whether the effects after it depend on its success.
+    pub fn is_required(&self) -> bool {
+        matches!(
+            self,
+            Self::StopAll
+                | Self::Claim { .. }
+                | Self::PrepareKernel { .. }
+                | Self::LinkBundle(_)
+                | Self::AddPlugins
+                | Self::Start(_)
+                | Self::Stop(_)
+                | Self::ResetRuntime
+        )
+    }
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// In the order of execution.
+    pub effects: Vec<Effect>,
+    pub problems: Vec<Problem>,
+    /// Everything that should run is healthy, or everything has stopped as it should.
+    pub settled: bool,
+    /// No kubelet runs with other CAs or certificates than the stored ones.
+    pub kubelet_has_keys: bool,
+    /// Whether containerd has the images of the desired bundle, if that is known.
+    pub imported: Option<bool>,
+}
+
+struct Cx<'a> {
+    desired: &'a Desired,
+    facts: &'a Facts,
+    history: &'a History,
+    now_ms: u64,
+}
+
+/// `history` has already observed `facts`. Times are `CLOCK_BOOTTIME`.
+pub fn plan_node(desired: &Desired, facts: &Facts, history: &History, now_ms: u64) -> Plan {
+    let cx = Cx {
+        desired,
+        facts,
+        history,
+        now_ms,
+    };
+    let mut plan = Plan {
+        kubelet_has_keys: !facts.kubelet.is_running()
+            || (facts.kubelet.is_current() && is_certified(facts)),
+        ..Plan::default()
+    };
+    if desired.stop {
+        plan.settled =
+            !facts.kubelet.is_running() && !facts.containerd.is_running() && facts.containers == 0;
+        plan.effects
+            .extend((!plan.settled).then_some(Effect::StopAll));
+        return plan;
+    }
+    plan.settled = converge(&cx, &mut plan.effects);
+    plan.problems = problems::all(&cx);
+    plan.imported = images::has_wanted(&cx);
+    plan
+}
+
+/// Returns whether every process that should run is healthy.
+fn converge(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
+    let (desired, facts) = (cx.desired, cx.facts);
+    let pods = facts.selection.runs_pods(desired);
+    prepare_host(cx, pods, effects);
+
+    let next = selection::next(cx);
+    if next != facts.selection {
+        let switches = next.config != facts.selection.config;
+        effects.push(Effect::Select(Box::new(next)));
+        if switches {
+            return false;
+        }
+    }
+    let Some(config) = &facts.selection.config else {
+        return !pods;
+    };
+    if !facts.is_runnable(config) {
+        return false;
+    }
+    if facts.linked_bundle != config.bundle_digest {
+        effects.push(Effect::LinkBundle(config.bundle_digest.clone()));
+    }
+    if follow_ranges(cx, effects) {
+        return false;
+    }
+    if !facts.unmapped_sandboxes.is_empty() && cx.history.ports.is_due(cx.now_ms) {
+        effects.push(Effect::MapPorts(facts.unmapped_sandboxes.clone()));
+    }
+    if !containerd(cx, effects) {
+        return false;
+    }
+    // A failed import must not keep the kubelet from running the other Pods.
+    let has_images = images::import_active(cx, config, effects);
+    if !kubelet(cx, effects) {
+        return false;
+    }
+    images::follow_wanted(cx, effects);
+    prune(cx, config, effects);
+    has_images
+}
+
+fn prepare_host(cx: &Cx<'_>, pods: bool, effects: &mut Vec<Effect>) {
+    let facts = cx.facts;
+    if pods && !facts.owns_kubelet {
+        // Preflight would take this node's own kubelet for another's.
+        let check = facts.selection.config.is_none() && facts.kubelet.fact.is_none();
+        effects.push(Effect::Claim { check });
+    }
+    // A gap that remains, such as a module that is built in, causes no further attempts.
+    let prepare = Effect::PrepareKernel {
+        pods,
+        gaps: facts.kernel_gaps.clone(),
+    };
+    if cx.history.prepared.as_ref() != Some(&prepare) {
+        effects.push(prepare);
+    }
+    if !facts.network_is_current {
+        effects.push(Effect::Connect);
+    }
+    effects.extend(facts.stale_files.iter().cloned().map(Effect::Write));
+    let unwanted = |registry: &&String| !cx.desired.registry_mirrors.contains_key(*registry);
+    let mirrors = facts.mirrors.iter().filter(unwanted);
+    effects.extend(mirrors.cloned().map(Effect::RemoveMirror));
+}
+
+/// Stops the sandboxes that have addresses of former ranges, once their replacements will get new ones.
+fn follow_ranges(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
+    let selection = &cx.facts.selection;
+    let ranges = match &cx.desired.network {
+        Some(network) if !network.ranges.is_empty() && network.ranges != selection.ranges => {
+            &network.ranges
+        }
+        _ => return false,
+    };
+    let configured = |range| cx.facts.cni_config.contains(&format!("\"{range}\""));
+    if !ranges.iter().all(configured) {
+        return false;
+    }
+    if !selection.ranges.is_empty() {
+        effects.push(Effect::StopAll);
+    }
+    effects.push(Effect::Select(Box::new(Selection {
+        ranges: ranges.clone(),
+        ..selection.clone()
+    })));
+    true
+}
+
+fn containerd(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
+    if cx.facts.lacks_plugins {
+        effects.push(Effect::AddPlugins);
+    }
+    if must_reset(cx) {
+        effects.extend([Effect::ResetRuntime, Effect::Start(Daemon::Containerd)]);
+        return false;
+    }
+    run(cx, Daemon::Containerd, effects)
+}
+
+fn must_reset(cx: &Cx<'_>) -> bool {
+    let facts = cx.facts;
+    // Without its database, containerd would not know the running containers, and the kubelet would start second copies.
+    let would_forget = !facts.containerd.is_running()
+        && !facts.store.has_database
+        && (facts.store.has_content || facts.containers > 0);
+    // During a trial, the new containerd is the suspect.
+    would_forget
+        || (cx.history.is_damaged(cx.now_ms)
+            && cx.history.may_reset(cx.now_ms)
+            && facts.selection.previous.is_none())
+}
+
+fn kubelet(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
+    let (facts, process) = (cx.facts, &cx.facts.kubelet);
+    if facts.kubelet_key_is_damaged {
+        effects.push(Effect::DiscardCredentials);
+        return false;
+    }
+    if process.digest.is_none() {
+        return false;
+    }
+    if facts.lacks_standard_socket {
+        effects.push(Effect::LinkSocket);
+    }
+    if process.has_failed() {
+        let blamed = output::blamed_files(&process.output);
+        let present = blamed.filter(|file| facts.kubelet_files.contains(file));
+        effects.extend(present.map(Effect::RemoveKubeletFile));
+    }
+    let outdated = match facts.serving_certificate {
+        ServingCertificate::Current => false,
+        _ if !process.is_current() => true,
+        // This kubelet has already asked. Either the signer still used the previous CA, or the cluster has a separate one.
+        ServingCertificate::OfPreviousCa => process.age_ms(cx.now_ms) >= RETRY_MS,
+        ServingCertificate::Foreign => false,
+    };
+    if outdated {
+        effects.extend([
+            Effect::Stop(Daemon::Kubelet),
+            Effect::RemoveKubeletFile(output::SERVING_CERTIFICATE),
+            Effect::Start(Daemon::Kubelet),
+        ]);
+        return false;
+    }
+    run(cx, Daemon::Kubelet, effects) && is_certified(facts)
+}
+
+fn is_certified(facts: &Facts) -> bool {
+    facts.serving_certificate != ServingCertificate::OfPreviousCa
+}
+
+/// Returns whether the process is healthy.
+fn run(cx: &Cx<'_>, daemon: Daemon, effects: &mut Vec<Effect>) -> bool {
+    let process = cx.facts.process(daemon);
+    let current = process.fact.as_ref().filter(|_| process.is_current());
+    let waits = current.is_some_and(|fact| {
+        let delay_ms = restart_delay_ms(fact.quick_exits);
+        let resting = |at_ms| cx.now_ms < at_ms + delay_ms;
+        fact.running || fact.exit.as_ref().is_some_and(|exit| resting(exit.at_ms))
+    });
+    if !waits {
+        effects.push(Effect::Start(daemon));
+    }
+    process.serves()
+}
+
+fn restart_delay_ms(quick_exits: u32) -> u64 {
+    250 * ((1 << quick_exits.min(6)) - 1)
+}
+
+/// Removes the bundles and partial downloads that the node neither runs, wants nor may return to.
+fn prune(cx: &Cx<'_>, active: &NodeConfig, effects: &mut Vec<Effect>) {
+    let Some(wanted) = &cx.desired.config else {
+        return;
+    };
+    let kept = [
+        Some(active),
+        Some(wanted),
+        cx.facts.selection.previous.as_ref(),
+    ];
+    let unused = |name: &&String| {
+        let mut configs = kept.iter().flatten();
+        !configs.any(|config| name.contains(&config.bundle_digest))
+    };
+    let names = cx.facts.bundles.keys().filter(unused);
+    effects.extend(names.cloned().map(Effect::RemoveBundle));
+}

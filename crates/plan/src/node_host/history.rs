@@ -1,0 +1,183 @@
+//! What one observation cannot show: how long a fault has lasted, and how often a repair was tried. A restart of khanode clears it.
+
+use khactl_model::facts::Problem;
+
+use super::output::{self, SandboxFault};
+use super::{Daemon, Effect, Facts, RETRY_MS};
+
+/// The facts are not read at one instant, so damage counts only if they still show it after this time.
+const DAMAGE_CONFIRMED_MS: u64 = 4_000;
+const RESETS_MAX: usize = 3;
+const RESETS_WINDOW_MS: u64 = 3_600_000;
+/// The kubelet tries a sandbox again after about 10 s.
+const SANDBOX_FAILING_MS: u64 = 15_000;
+const SANDBOX_FORGOTTEN_MS: u64 = 120_000;
+pub(super) const KEEPS_EXITING: u32 = 3;
+
+#[derive(Debug, Default)]
+pub struct History {
+    containerd: ProcessHistory,
+    kubelet: ProcessHistory,
+    /// The last [`Effect::PrepareKernel`] that succeeded.
+    pub(super) prepared: Option<Effect>,
+    pub(super) imports: Attempt,
+    pub(super) ports: Attempt,
+    /// The last facts showed that containerd's state is damaged.
+    shows_damage: bool,
+    damaged_since_ms: Option<u64>,
+    resets_ms: Vec<u64>,
+    sandboxes: Option<SandboxFailures>,
+}
+
+/// It covers the starts with one digest.
+#[derive(Debug, Default)]
+pub(super) struct ProcessHistory {
+    digest: Option<String>,
+    pub(super) exits: u32,
+    /// When the process whose exit was counted last had started.
+    counted_ms: Option<u64>,
+    unhealthy_since_ms: Option<u64>,
+}
+
+impl ProcessHistory {
+    pub(super) fn unhealthy_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.unhealthy_since_ms.unwrap_or(now_ms))
+    }
+}
+
+/// The last attempt at a costly repair.
+#[derive(Debug, Default)]
+pub(super) struct Attempt {
+    pub(super) at_ms: Option<u64>,
+    pub(super) error: Option<Problem>,
+}
+
+impl Attempt {
+    pub(super) fn is_due(&self, now_ms: u64) -> bool {
+        self.at_ms.is_none_or(|at_ms| now_ms >= at_ms + RETRY_MS)
+    }
+}
+
+/// The failures since the last sandbox that started.
+#[derive(Debug)]
+struct SandboxFailures {
+    first_ms: u64,
+    last_ms: u64,
+    fault: SandboxFault,
+}
+
+impl History {
+    pub fn observe(&mut self, facts: &Facts, now_ms: u64) {
+        for (record, process) in [
+            (&mut self.containerd, &facts.containerd),
+            (&mut self.kubelet, &facts.kubelet),
+        ] {
+            if record.digest != process.digest {
+                *record = ProcessHistory::default();
+                record.digest.clone_from(&process.digest);
+            }
+            let started_ms = process.fact.as_ref().map(|fact| fact.started_at_ms);
+            if process.has_failed() && record.counted_ms != started_ms {
+                record.counted_ms = started_ms;
+                record.exits = record.exits.saturating_add(1);
+            }
+            let unhealthy = process.is_running() && process.is_current() && !process.healthy;
+            record.unhealthy_since_ms = since(record.unhealthy_since_ms, unhealthy, now_ms);
+        }
+        self.observe_damage(facts, now_ms);
+        if facts.unmapped_sandboxes.is_empty() {
+            self.ports = Attempt::default();
+        }
+        self.sandboxes
+            .take_if(|failures| now_ms > failures.last_ms + SANDBOX_FORGOTTEN_MS);
+        for outcome in output::sandbox_starts(&facts.containerd_log) {
+            let first_ms = self.sandboxes.as_ref().map_or(now_ms, |all| all.first_ms);
+            self.sandboxes = outcome.err().map(|fault| SandboxFailures {
+                first_ms,
+                last_ms: now_ms,
+                fault,
+            });
+        }
+    }
+
+    fn observe_damage(&mut self, facts: &Facts, now_ms: u64) {
+        let (process, store) = (&facts.containerd, &facts.store);
+        self.shows_damage = if process.healthy {
+            !store.has_database || store.lacks_files
+        } else {
+            output::blames_state(&process.output)
+        };
+        // Each start of a process that keeps exiting begins with an empty output.
+        let restarting = process.is_running()
+            && !process.healthy
+            && process.quick_exits() >= KEEPS_EXITING
+            && self.damaged_since_ms.is_some();
+        let lasts = self.shows_damage || restarting;
+        self.damaged_since_ms = since(self.damaged_since_ms, lasts, now_ms);
+    }
+
+    /// Returns the error, unless later plans report it.
+    pub fn record(
+        &mut self,
+        effect: &Effect,
+        error: Option<Problem>,
+        now_ms: u64,
+    ) -> Option<Problem> {
+        match effect {
+            Effect::PrepareKernel { .. } if error.is_none() => self.prepared = Some(effect.clone()),
+            // Earlier failures say nothing about the next configuration.
+            Effect::Select(_) if error.is_none() => {
+                (self.containerd, self.kubelet) = Default::default();
+            }
+            Effect::ResetRuntime => {
+                self.resets_ms
+                    .retain(|at_ms| now_ms < at_ms + RESETS_WINDOW_MS);
+                self.resets_ms.push(now_ms);
+                (self.damaged_since_ms, self.sandboxes) = (None, None);
+                self.imports = Attempt::default();
+            }
+            Effect::Import { .. } | Effect::Unpin(_) => {
+                // The success of one image does not hide the failure of another.
+                if error.is_some() || self.imports.is_due(now_ms) {
+                    let at_ms = error.is_some().then_some(now_ms);
+                    self.imports = Attempt { at_ms, error };
+                }
+                return None;
+            }
+            Effect::MapPorts(_) => {
+                let at_ms = Some(now_ms);
+                self.ports = Attempt { at_ms, error };
+                return None;
+            }
+            _ => {}
+        }
+        error
+    }
+
+    pub(super) fn process(&self, daemon: Daemon) -> &ProcessHistory {
+        match daemon {
+            Daemon::Containerd => &self.containerd,
+            Daemon::Kubelet => &self.kubelet,
+        }
+    }
+
+    pub(super) fn is_damaged(&self, now_ms: u64) -> bool {
+        let confirmed = |since_ms| now_ms >= since_ms + DAMAGE_CONFIRMED_MS;
+        self.shows_damage && self.damaged_since_ms.is_some_and(confirmed)
+    }
+
+    /// If resets do not help, the diagnosis is wrong or the disk is failing.
+    pub(super) fn may_reset(&self, now_ms: u64) -> bool {
+        let recent = |at_ms: &&u64| now_ms < *at_ms + RESETS_WINDOW_MS;
+        self.resets_ms.iter().filter(recent).count() < RESETS_MAX
+    }
+
+    pub(super) fn sandbox_fault(&self) -> Option<SandboxFault> {
+        let failures = self.sandboxes.as_ref()?;
+        (failures.last_ms >= failures.first_ms + SANDBOX_FAILING_MS).then_some(failures.fault)
+    }
+}
+
+fn since(before: Option<u64>, holds: bool, now_ms: u64) -> Option<u64> {
+    holds.then(|| before.unwrap_or(now_ms))
+}

@@ -1,0 +1,131 @@
+//! The faults that khanode has not repaired. The leader fills in the host.
+
+use khactl_errors::codes;
+use khactl_model::facts::Problem;
+
+use super::history::KEEPS_EXITING;
+use super::output::SandboxFault;
+use super::{Cx, Daemon, START_TIMEOUT_MS, images};
+
+fn problem(code: &str, subject: &str, text: impl Into<String>, advice: &str) -> Problem {
+    Problem {
+        code: code.to_owned(),
+        host: String::new(),
+        subject: subject.to_owned(),
+        text: text.into(),
+        advice: advice.to_owned(),
+    }
+}
+
+pub(super) fn all(cx: &Cx<'_>) -> Vec<Problem> {
+    let import = cx.history.imports.error.as_ref();
+    let found = [
+        bundle(cx),
+        damage(cx),
+        // The kubelet cannot run without containerd.
+        down(cx, Daemon::Containerd).or_else(|| down(cx, Daemon::Kubelet)),
+        rejection(cx),
+        import.filter(|_| images::is_pending(cx)).cloned(),
+        sandboxes(cx),
+        host_ports(cx),
+    ];
+    found.into_iter().flatten().collect()
+}
+
+fn bundle(cx: &Cx<'_>) -> Option<Problem> {
+    let config = cx.facts.selection.config.as_ref()?;
+    cx.facts.fetched(config).is_none().then(|| {
+        problem(
+            codes::NODE_HOST_ACTION_FAILED,
+            "runtime",
+            "files of the node bundle are missing or were damaged",
+            "khanode fetches them again from the leader; see `journalctl -u khanode` on the node",
+        )
+    })
+}
+
+fn damage(cx: &Cx<'_>) -> Option<Problem> {
+    (cx.history.is_damaged(cx.now_ms) && !cx.history.may_reset(cx.now_ms)).then(|| {
+        problem(
+            codes::NODE_HOST_STATE_DAMAGED,
+            "",
+            "containerd's state is damaged again, although khanode has rebuilt it three times within an hour",
+            "check the node's disk; then `systemctl restart khanode` on the node rebuilds the state",
+        )
+    })
+}
+
+fn down(cx: &Cx<'_>, daemon: Daemon) -> Option<Problem> {
+    let process = cx.facts.process(daemon);
+    let fact = process.fact.as_ref().filter(|_| !process.healthy)?;
+    let mut advice = format!("run `khactl logs {daemon}` on the node");
+    let cause = if fact.quick_exits >= KEEPS_EXITING {
+        format!("it keeps exiting ({})", fact.unexpected_exits.last)
+    } else if fact.running && process.is_current() && process.age_ms(cx.now_ms) > START_TIMEOUT_MS {
+        advice = format!("{advice}, and then `khactl restart {daemon}`");
+        "it fails its health check".to_owned()
+    } else {
+        return None;
+    };
+    let text = format!("run {daemon}: {cause}");
+    Some(problem(
+        codes::NODE_HOST_PROCESS_DOWN,
+        "runtime",
+        text,
+        &advice,
+    ))
+}
+
+fn rejection(cx: &Cx<'_>) -> Option<Problem> {
+    let process = &cx.facts.selection.rejection.as_ref()?.process;
+    Some(problem(
+        codes::NODE_HOST_CONFIG_REJECTED,
+        "",
+        format!(
+            "{process} failed with the new bundle or kubelet configuration, so the node has returned to the previous one"
+        ),
+        &format!("run `khactl logs {process}` on the node, and correct the spec"),
+    ))
+}
+
+fn sandboxes(cx: &Cx<'_>) -> Option<Problem> {
+    let (cause, advice) = match cx.history.sandbox_fault()? {
+        SandboxFault::Host => (
+            "the host's disk is full or faulty, or memory or file descriptors have run out",
+            "check `df`, `free` and `dmesg` on the node",
+        ),
+        SandboxFault::Image => (
+            "containerd cannot get the sandbox image",
+            "make its registry reachable, set spec.nodes.registryMirrors, or add the image to the node bundle",
+        ),
+        SandboxFault::Network => (
+            "a CNI plug-in fails",
+            "run `khactl logs containerd` on the node",
+        ),
+        SandboxFault::State => (
+            "containerd cannot use its stored images",
+            "on the node, run `rm -r /var/lib/khactl-node/containerd/io.containerd.metadata.v1.bolt`; khanode then rebuilds containerd's state and restarts the node's Pods",
+        ),
+        SandboxFault::Other => (
+            "the container runtime fails",
+            "on the node, run `khactl logs containerd`, and then `khactl restart containerd`",
+        ),
+    };
+    let text = format!("Pod sandboxes cannot start: {cause}");
+    Some(problem(codes::NODE_HOST_SANDBOXES_FAIL, "", text, advice))
+}
+
+fn host_ports(cx: &Cx<'_>) -> Option<Problem> {
+    let attempt = &cx.history.ports;
+    attempt.at_ms?;
+    let cause = attempt
+        .error
+        .as_ref()
+        .map_or("portmap has not restored them", |error| &error.text);
+    Some(problem(
+        codes::NODE_HOST_PORTS_UNMAPPED,
+        "",
+        format!("the packet filter lacks the rules of Pods' host ports: {cause}"),
+        "check that `iptables -t nat -S` works on the node, or delete the Pods that have a hostPort",
+    ))
+}
