@@ -20,6 +20,7 @@ mod capabilities;
 pub(crate) mod cgroup;
 mod connections;
 mod name;
+mod oom;
 mod record;
 mod slot;
 mod spawn;
@@ -162,6 +163,7 @@ impl Processes {
             slot.state().record = record;
             if let Some(fd) = fd {
                 tracing::info!(component = %name, pid = fd.pid(), "adopted");
+                oom::protect(name, &fd);
                 self.watch(name, fd, None)?;
                 adopted.extend(name.component());
             }

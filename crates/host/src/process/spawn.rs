@@ -1,6 +1,6 @@
 //! Crash-safe process startup and adoption.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
@@ -24,15 +24,13 @@ use crate::users::{self, SystemUser};
 use super::binary::BinaryFile;
 use super::capabilities;
 use super::cgroup::{self, Stage};
+use super::oom;
 use super::record::{ExitReason, Record, millis};
 use super::tree::{self, Marked, ProcessTree, open_recorded};
 use super::{ProcessName, ProcessSpec};
 
 /// The `PATH` of components.
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
-/// Makes components the OOM killer's last choice (-1000 would exempt them), because the host serves nothing without them.
-const OOM_SCORE_ADJ: &str = "-900";
 
 /// The open file limit. Each client, watch or peer needs one; a control plane has far fewer.
 const FILES_MAX: u64 = 524_288;
@@ -281,8 +279,7 @@ impl Launcher {
         });
         match held {
             Ok((fd, start_ticks)) => {
-                // Best effort: it needs CAP_SYS_RESOURCE.
-                let _ = fs::write(format!("/proc/{}/oom_score_adj", child.id()), OOM_SCORE_ADJ);
+                oom::protect(spec.name, &fd);
                 if let Some(name) = confined {
                     cgroup::set_autogroup_niceness(child.id(), name, Stage::Starting);
                 }

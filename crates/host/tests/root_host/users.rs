@@ -96,7 +96,7 @@ async fn component_runs_as_its_user_alone_and_its_log_is_its_groups_to_read() {
     // In some containers, root may not lower the OOM score.
     let own = fs::read_to_string("/proc/self/oom_score_adj").unwrap();
     let expected = if may_exceed_limits() {
-        "-900"
+        "-997"
     } else {
         own.trim()
     };

@@ -12,7 +12,7 @@
 //!
 //! khavip uses a shorter [`BackoffPolicy`], because without it the host cannot take part in the VIP. So do the controller manager and the
 //! scheduler for their first consecutive SIGKILLs, which self-fencing sends whenever the host is partitioned. A hung API server is
-//! stopped later if no other one is healthy, because all may lack the same resource.
+//! stopped later if no other one is healthy, because it may only be slow, and all may lack the same resource.
 
 use khactl_errors::codes;
 use khactl_model::command::OperationKind;
@@ -221,7 +221,7 @@ fn awaits_turn(cx: &Cx<'_>, process: &ProcessFact, name: ComponentName) -> bool 
 
 /// How long to wait before stopping a process that was found hung.
 fn hung_delay_ms(cx: &Cx<'_>, name: ComponentName) -> u64 {
-    if name != ComponentName::KubeApiserver || !is_alone(cx) {
+    if name != ComponentName::KubeApiserver || another_api_server_is_healthy(cx) {
         return 0;
     }
     let probes = cx.spec.control_plane.probes(name);
@@ -233,13 +233,6 @@ fn hung_delay_ms(cx: &Cx<'_>, name: ComponentName) -> u64 {
 
 fn runs_apiserver(host: &Host) -> bool {
     host.role == Role::ControlPlane
-}
-
-/// Whether there are other API servers, and this host's balancer finds none of them healthy.
-fn is_alone(cx: &Cx<'_>) -> bool {
-    let mut hosts = cx.state.hosts.values();
-    let others = hosts.any(|host| runs_apiserver(host) && host.id != cx.host.id);
-    others && !another_api_server_is_healthy(cx)
 }
 
 /// According to this host's balancer.

@@ -172,9 +172,14 @@ fn a_lease_that_is_lost_after_a_long_run_is_named() {
     assert_eq!(exits_of(facts, name).last, "exit code 1: it lost its Lease");
 }
 
+/// Twice the liveness timeout, which is four periods of two seconds.
+const DELAY_MS: u64 = 16_000;
+
 fn hang(cluster: &mut FakeCluster, component: ComponentName) {
     let facts = cluster.facts.get_mut("cp1").unwrap();
-    facts.probes.get_mut(&component).unwrap().hung = Some("no answer".to_owned());
+    let probe = facts.probes.get_mut(&component).unwrap();
+    probe.hung = Some("no answer".to_owned());
+    probe.hung_since_ms = cluster.now_ms;
 }
 
 fn stopped_as_hung(cluster: &FakeCluster) -> Vec<ComponentName> {
@@ -193,6 +198,7 @@ fn stopped_as_hung(cluster: &FakeCluster) -> Vec<ComponentName> {
 fn a_hung_process_is_stopped_and_restarted_after_its_backoff() {
     let mut cluster = settled();
     hang(&mut cluster, APISERVER);
+    cluster.now_ms += DELAY_MS;
     assert_eq!(stopped_as_hung(&cluster), [APISERVER]);
     let plan = cluster.plan("cp1");
     assert_eq!(plan.problems[0].code, codes::COMPONENT_HUNG);
@@ -212,17 +218,27 @@ fn a_hung_process_is_stopped_and_restarted_after_its_backoff() {
 }
 
 #[test]
+fn the_only_api_server_is_spared_if_it_was_merely_slow() {
+    let mut cluster = settled();
+    hang(&mut cluster, APISERVER);
+    assert_eq!(cluster.plan("cp1").wake, Some(cluster.now_ms + DELAY_MS));
+    cluster.now_ms += DELAY_MS - 1;
+    assert_eq!(stopped_as_hung(&cluster), []);
+
+    let facts = cluster.facts.get_mut("cp1").unwrap();
+    facts.probes.get_mut(&APISERVER).unwrap().hung = None;
+    cluster.now_ms += DELAY_MS;
+    assert_eq!(stopped_as_hung(&cluster), []);
+}
+
+#[test]
 fn an_api_server_that_hangs_has_three_times_as_long_while_no_other_serves() {
-    // Twice the liveness timeout, which is four periods of two seconds.
-    const DELAY_MS: u64 = 16_000;
     let mut cluster = FakeCluster::new(spec("v1.20.2"));
     cluster.admit(2, Role::ControlPlane);
     cluster.admit(3, Role::ControlPlane);
     cluster.settle(120, |_| 1);
     hang(&mut cluster, APISERVER);
     let since_ms = cluster.now_ms;
-    let facts = cluster.facts.get_mut("cp1").unwrap();
-    facts.probes.get_mut(&APISERVER).unwrap().hung_since_ms = since_ms;
     assert_eq!(stopped_as_hung(&cluster), [APISERVER], "the others serve");
 
     let facts = cluster.facts.get_mut("cp1").unwrap();
@@ -269,6 +285,7 @@ fn a_hung_process_is_stopped_before_another_is_replaced() {
 fn a_process_that_hangs_is_left_alone_while_what_it_needs_is_not_ready() {
     let mut cluster = settled();
     hang(&mut cluster, APISERVER);
+    cluster.now_ms += DELAY_MS;
     let facts = cluster.facts.get_mut("cp1").unwrap();
     facts.probes.get_mut(&ComponentName::Etcd).unwrap().ready = false;
     assert_eq!(stopped_as_hung(&cluster), []);
