@@ -12,6 +12,7 @@ pub mod etcd;
 pub mod files;
 pub mod leader_lease;
 pub mod logs;
+pub mod memory;
 pub mod metrics;
 pub mod neighbor;
 pub mod network;

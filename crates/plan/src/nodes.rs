@@ -1,13 +1,15 @@
 //! Decisions about the nodes that khactl runs: who may join, what each is told, and what their Node objects mean.
 
+pub mod copies;
 mod desired;
 mod objects;
+pub mod protection;
 #[cfg(test)]
 mod tests;
 
 use std::net::IpAddr;
 
-use khactl_model::nodes::{NodeFacts, NodeReport, overlay_address};
+use khactl_model::nodes::{NodeFacts, NodeReport, PATHS_MAX, overlay_address};
 use khactl_model::spec::{AddressPrefix, ClusterSpec, ControlPlaneNodes, PodNetwork};
 use khactl_model::state::{ClusterState, Host, Role};
 
@@ -115,6 +117,8 @@ pub fn sanitize(name: &str, report: &mut NodeReport) {
     {
         limit(field, REPORT_FIELD_MAX);
     }
+    report.paths.truncate(PATHS_MAX);
+    report.paths.shrink_to_fit();
     report.problems.truncate(REPORT_PROBLEMS_MAX);
     report.problems.shrink_to_fit();
     for problem in &mut report.problems {

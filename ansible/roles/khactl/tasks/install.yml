@@ -23,6 +23,10 @@
       and (khactl_spec_whole.spec.nodes is defined or khactl_control_plane_nodes | bool) else []) }}"
   when: khactl_firewalld_zone | length > 0
 
+- name: Choose the defaults that only a new cluster gets
+  ansible.builtin.include_tasks: protection.yml
+  when: khactl_nodes_enabled | bool
+
 - name: Write the cluster's spec
   ansible.builtin.copy:
     content: "{{ khactl_spec_text }}"

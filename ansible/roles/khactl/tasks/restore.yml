@@ -22,6 +22,8 @@
 
     - name: Install
       ansible.builtin.include_tasks: install.yml
+      vars:
+        khactl_restoring: true
 
     - name: Choose the host that restores
       ansible.builtin.include_tasks: look.yml

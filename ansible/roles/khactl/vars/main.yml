@@ -40,6 +40,7 @@ khactl_spec_whole: >-
   | combine({'spec': {'vip': {'mode': 'routed'}}} if khactl_vip_mode == 'routed' else {}, recursive=true)
   | combine(khactl_spec_managed if khactl_kubernetes_version | length > 0 else {}, recursive=true)
   | combine(khactl_spec_nodes if khactl_nodes_enabled | bool else {}, recursive=true)
+  | combine({'spec': {'nodes': {'protectHosts': true}}} if khactl_protects_hosts | default(false) | bool else {}, recursive=true)
   | combine({'spec': {'security': khactl_security}} if khactl_security | length > 0 else {}, recursive=true)
   | combine({'spec': khactl_spec}, recursive=true) }}
 khactl_spec_text: "{{ khactl_spec_whole | to_nice_yaml(indent=2, sort_keys=false) }}"

@@ -187,6 +187,8 @@ pub(super) fn complete(status: &mut ClusterStatus, member: &Member, spec: &Clust
     status
         .advisories
         .extend(health::node_restriction_dropped(spec));
+    let unprotected = khactl_plan::nodes::protection::advisory(spec, state.feature_level);
+    status.advisories.extend(unprotected);
     // Below level 1 the field cannot be set, which another advisory covers.
     status
         .advisories

@@ -170,6 +170,9 @@ sections! {
         ROLLOUT_WAITS_FOR_NODE = "KHA3215",
             "Advisory: a rollout fails while no Node is schedulable, or waits while a Node is not Ready or is cordoned.",
             "Join, repair or uncordon a Node. If the workload is the network plug-in, run the `kubectl` command in the message.";
+        HOSTS_UNPROTECTED = "KHA3216",
+            "Advisory: `spec.nodes` has no `protectHosts`, so Pods can starve their hosts, and a shutdown does not stop them in order.",
+            "Set [`protectHosts`](resources.md#existing-clusters) to `true`, or to `false` if you configure the kubelets yourself.";
         OIDC_ISSUER_UNREACHABLE = "KHA3229",
             "A host cannot get the signing keys of an OIDC issuer.",
             "Check the [provider](oidc.md#when-the-issuer-is-unreachable), and its `issuer` and `ca` in the spec.";

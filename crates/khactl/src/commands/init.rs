@@ -51,8 +51,12 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
     let (spec_yaml, file) = if let Some(path) = &args.file {
         spec_file::read(path)?
     } else {
-        let spec = new_spec::generate(&args.vip, &args.spec, args.from.as_deref())?;
-        provide_bundle(agent, args, &spec, output).await?;
+        let mut spec = new_spec::generate(&args.vip, &args.spec, args.from.as_deref())?;
+        let active = active_spec(agent).await?;
+        if let Some(active) = &active {
+            spec.keep_defaults_of(active);
+        }
+        provide_bundle(agent, args, &spec, active.is_some(), output).await?;
         (spec.yaml, new_spec::FILE.to_owned())
     };
     let absolute = |path: Option<&Path>| path.map_or(Ok(String::new()), input::absolute);
@@ -103,14 +107,22 @@ pub(super) fn not_remote() -> Failure {
     )
 }
 
+/// `None` unless this host is a member.
+async fn active_spec(agent: &Agent) -> Result<Option<String>, Failure> {
+    let mut client = agent.connect().await?;
+    let answer = client.read_config(ReadConfigRequest {}).await.ok();
+    let active = answer.and_then(|answer| answer.into_inner().revisions.pop());
+    Ok(active.map(|revision| revision.yaml))
+}
+
 /// Downloads the spec's bundles, unless this host has them or cannot create the cluster.
 async fn provide_bundle(
     agent: &Agent,
     args: &InitArgs,
     spec: &NewSpec,
+    is_member: bool,
     output: Output,
 ) -> Result<(), Failure> {
-    let mut client = agent.connect().await?;
     let bundles = std::iter::once(&spec.bundle).chain(&spec.node_bundle);
     let missing: Vec<_> = bundles.filter(|wanted| !wanted.present).collect();
     if missing.is_empty() {
@@ -120,11 +132,11 @@ async fn provide_bundle(
         }
         return Ok(());
     }
-    let active = client.read_config(ReadConfigRequest {}).await;
-    if active.is_ok_and(|answer| !answer.get_ref().revisions.is_empty()) {
-        // This host is already a member, which the agent reports when it gets the spec.
+    if is_member {
+        // The agent reports that when it gets the spec.
         return Ok(());
     }
+    let mut client = agent.connect().await?;
     let checked = client
         .preflight(PreflightRequest {
             spec_yaml: spec.yaml.clone(),

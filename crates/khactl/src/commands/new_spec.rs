@@ -27,6 +27,16 @@ pub(super) struct NewSpec {
     pub(super) node_bundle: Option<Bundle>,
 }
 
+impl NewSpec {
+    /// Drops the defaults that the `active` spec was generated without, so that `init` resumes what an earlier release began.
+    pub(super) fn keep_defaults_of(&mut self, active: &str) {
+        let nodes = ClusterSpec::parse_stored(active).map(|active| active.nodes.clone());
+        if nodes.is_ok_and(|nodes| nodes.is_some_and(|nodes| nodes.protect_hosts.is_none())) {
+            self.yaml = self.yaml.replace(nodes::PROTECTION, "");
+        }
+    }
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Bundle {
     pub(super) path: PathBuf,

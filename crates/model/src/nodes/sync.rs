@@ -79,6 +79,9 @@ pub struct NodeConfig {
     pub kubelet: Map<String, Value>,
     /// The sandbox image, unless the bundle has one.
     pub pause_image: String,
+    /// `spec.nodes.protectHosts`. It is omitted while false, so that the ids of earlier releases stay the same.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub protect_host: bool,
 }
 
 /// One host's part of the built-in network.
@@ -91,6 +94,9 @@ pub struct NetworkConfig {
     pub api_service: Option<SocketAddr>,
     /// Every API server that may be behind that Service.
     pub api_servers: Vec<SocketAddr>,
+    /// `spec.nodes.mtu`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u16>,
 }
 
 /// A host of the built-in network.

@@ -23,9 +23,19 @@ pub struct NodesSpec {
     /// The pod network. It cannot be changed later.
     #[cfg_attr(feature = "schema", schemars(extend("default" = "builtin")))]
     pub network: PodNetwork,
+    /// An upper limit for the MTU of Pods on the built-in network, from 1000 to 65000. Without it, the MTU is that of the host's
+    /// interface minus 50 bytes, or 70 between IPv6 hosts. A limit below 1280 counts as 1280 if Pods have IPv6 addresses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(range(min = 1000, max = 65000)))]
+    pub mtu: Option<u16>,
     /// How many nodes an upgrade, a configuration change or a reboot drains at the same time, from 1 to 1000.
     #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 1000), extend("default" = 1)))]
     pub max_unavailable: u16,
+    /// Whether each node reserves memory and CPU for its system and the control plane, and stops its Pods before a shutdown. A change
+    /// drains and updates the nodes. Requires feature level 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(extend("default" = false)))]
+    pub protect_hosts: Option<bool>,
     /// Labels of every node that khactl runs.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -37,6 +47,10 @@ pub struct NodesSpec {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["https://mirror.example.org"]))))]
     pub registry_mirrors: BTreeMap<String, String>,
+}
+
+impl NodesSpec {
+    pub const MTU_MIN: u16 = 1_000;
 }
 
 /// `spec.nodes.controlPlane`
@@ -93,7 +107,9 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
         "bundle",
         "controlPlane",
         "network",
+        "mtu",
         "maxUnavailable",
+        "protectHosts",
         "labels",
         "taints",
         "registryMirrors",
@@ -101,6 +117,7 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
     let nodes = r.section(spec, "nodes", &known);
     let advice = "Write the directory that `khactl bundle import` prints for a bundle from `khactl bundle create --nodes`.";
     let count = scalars::number("a node count", 1_u16..=1_000);
+    let network = r.value(&nodes, "network", PodNetwork::Builtin, network);
     Some(NodesSpec {
         bundle: r
             .required(&nodes, "bundle", advice, scalars::absolute_path)
@@ -111,8 +128,10 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
             ControlPlaneNodes::Tainted,
             control_plane,
         ),
-        network: r.value(&nodes, "network", PodNetwork::Builtin, network),
+        network,
+        mtu: r.optional(&nodes, "mtu", |scalar| mtu(scalar, network)),
         max_unavailable: r.value(&nodes, "maxUnavailable", 1, count),
+        protect_hosts: r.optional(&nodes, "protectHosts", scalars::flag),
         labels: r.map(&nodes, "labels", label_key, label_value),
         taints: r.list(&nodes, "taints", taint).unwrap_or_default(),
         registry_mirrors: r.map(&nodes, "registryMirrors", registry, mirror),
@@ -131,6 +150,16 @@ fn control_plane(scalar: Scalar<'_>) -> Result<ControlPlaneNodes, Refusal> {
 fn network(scalar: Scalar<'_>) -> Result<PodNetwork, Refusal> {
     let words = [("builtin", PodNetwork::Builtin), ("none", PodNetwork::None)];
     scalars::word(scalar, &words, "a pod network")
+}
+
+fn mtu(scalar: Scalar<'_>, network: PodNetwork) -> Result<u16, Refusal> {
+    if network == PodNetwork::None {
+        return Err(Refusal::malformed(
+            "applies only to the built-in network",
+            "Remove it, and set the MTU in your network plug-in.",
+        ));
+    }
+    scalars::number("an MTU in bytes", NodesSpec::MTU_MIN..=65_000)(scalar)
 }
 
 /// The key, value and effect of a taint in kubectl's notation.
@@ -203,10 +232,20 @@ mod tests {
     }
 
     #[test]
+    fn the_mtu_is_stored_only_if_it_is_set() {
+        assert!(!parse("bundle: /n").unwrap().to_yaml().contains("mtu"));
+        let stored = parse("bundle: /n, mtu: 1400").unwrap().to_yaml();
+        let spec = ClusterSpec::parse_stored(&stored).unwrap();
+        assert_eq!(spec.nodes.as_ref().unwrap().mtu, Some(1_400));
+    }
+
+    #[test]
     fn invalid_node_settings_are_refused() {
         assert!(parse("network: none").is_none());
         for field in [
             "maxUnavailable: 0",
+            "mtu: 999",
+            "mtu: 1400, network: none",
             "taints: ['a:Never']",
             "registryMirrors: {'..': 'http://m.test'}",
             "registryMirrors: {docker.io: 'https://a:b@m.test'}",

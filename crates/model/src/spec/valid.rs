@@ -125,6 +125,15 @@ impl ValidSpec {
         self
     }
 
+    /// The same with the `protectHosts` of `earlier`, unless it has its own.
+    #[must_use]
+    pub fn with_protection_of(mut self, earlier: &ClusterSpec) -> Self {
+        if let Some((nodes, earlier)) = self.spec.nodes.as_mut().zip(earlier.nodes.as_ref()) {
+            nodes.protect_hosts = nodes.protect_hosts.or(earlier.protect_hosts);
+        }
+        self
+    }
+
     /// The same with other hardening.
     #[must_use]
     pub fn with_security(mut self, security: super::SecuritySpec) -> Self {

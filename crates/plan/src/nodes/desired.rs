@@ -30,6 +30,7 @@ pub fn config(spec: &ClusterSpec, bundle_digest: &str, version: &str) -> NodeCon
             .map(|kubelet| kubelet.config.clone())
             .unwrap_or_default(),
         pause_image: spec.addons.repository().to_owned(),
+        protect_host: spec.nodes.as_ref().and_then(|nodes| nodes.protect_hosts) == Some(true),
     };
     let mut canonical = serde_json::json!(config);
     canonical.sort_all_objects();
@@ -73,6 +74,7 @@ impl Common {
                 api_servers: servers
                     .map(|host| SocketAddr::new(host.address, port))
                     .collect(),
+                mtu: spec.nodes.as_ref().and_then(|nodes| nodes.mtu),
             }),
             last_restore: state.nodes.last_restore,
             ..Desired::default()

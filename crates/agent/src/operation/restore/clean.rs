@@ -399,6 +399,11 @@ fn spec_of<'a>(
             "use a spec in managed mode",
         ));
     }
+    // A file that was generated for the restore cannot know this setting, and a change of it would drain every node.
+    let spec = match state.readable_spec() {
+        Some(earlier) => spec.with_protection_of(&earlier),
+        None => spec,
+    };
     Ok((spec, file))
 }
 

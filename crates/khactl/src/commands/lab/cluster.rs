@@ -253,7 +253,7 @@ fn spec(lab: &Lab) -> Result<String, Failure> {
     let version = manifest(&outside)?.kubernetes;
     let nodes = lab.node_bundle_inside().map(|bundle| {
         format!(
-            "  nodes:\n    bundle: {}\n    controlPlane: tainted\n",
+            "  nodes:\n    bundle: {}\n    controlPlane: tainted\n    protectHosts: true\n",
             bundle.display()
         )
     });

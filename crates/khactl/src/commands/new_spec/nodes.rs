@@ -6,6 +6,11 @@ use khactl_bundle::{Imported, host_arch, node};
 
 use super::{Bundle, quoted};
 
+/// The lines that 0.3.0 did not generate.
+pub(super) const PROTECTION: &str = "    # Reserve memory and CPU for the system and the control plane, and stop Pods before a shutdown.
+    protectHosts: true
+";
+
 /// A stored node bundle of this version, or the path for a new one.
 pub(super) fn choose(store: &Path, stored: &[Imported], kubernetes: &str) -> Bundle {
     let usual = store.join(node::directory_name(kubernetes));
@@ -35,7 +40,7 @@ pub(super) fn render(kubernetes: &str, bundle: &str) -> String {
     controlPlane: schedulable
     # The built-in network enforces no NetworkPolicy. With none, you install a network plug-in.
     network: builtin
-"
+{PROTECTION}"
     )
 }
 
@@ -45,7 +50,7 @@ mod tests {
 
     use khactl_bundle::MANIFEST;
     use khactl_errors::codes;
-    use khactl_model::spec::{ClusterSpec, ControlPlaneNodes, PodNetwork};
+    use khactl_model::spec::{ClusterSpec, ControlPlaneNodes, PodNetwork, ValidSpec};
 
     use super::*;
     use crate::cli::{NewSpecArgs, Vip};
@@ -88,6 +93,18 @@ mod tests {
             (nodes.control_plane, nodes.network),
             (ControlPlaneNodes::Schedulable, PodNetwork::Builtin)
         );
+
+        assert_eq!(nodes.protect_hosts, Some(true));
+
+        let rerun = |active: &ValidSpec| {
+            let mut rerun = generated(None, None).unwrap();
+            rerun.keep_defaults_of(&active.to_yaml());
+            ClusterSpec::parse(&rerun.yaml).unwrap().to_yaml()
+        };
+        let released = generated(None, None).unwrap().yaml.replace(PROTECTION, "");
+        let released = ClusterSpec::parse(&released).unwrap();
+        assert_eq!(rerun(&spec), spec.to_yaml());
+        assert_eq!(rerun(&released), released.to_yaml());
 
         let for_nodes = store("b", "");
         assert!(!generated(None, None).unwrap().bundle.present);
