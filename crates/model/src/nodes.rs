@@ -6,7 +6,7 @@ mod status;
 mod sync;
 
 pub use facts::{NODE_SILENT_MS, NodeFacts, NodeObject};
-pub use paths::{PATHS_MAX, PeerPath};
+pub use paths::{PATH_SETTLE_MS, PATHS_MAX, PeerPath, PodNetworkStatus};
 pub use status::{NodeStatus, NodesSummary};
 pub use sync::{
     Desired, NetworkConfig, NodeConfig, NodeReport, Peer, SYNC_HOLD_MS, Trust, overlay_address,

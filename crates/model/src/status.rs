@@ -68,6 +68,9 @@ pub struct ClusterStatus {
     /// The links between the members; absent if an older agent leads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<crate::health::NetworkStatus>,
+    /// The probes of the built-in pod network; absent without that network, or without a leader that assesses them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_network: Option<crate::nodes::PodNetworkStatus>,
 }
 
 /// etcd's timing profile, and what the slowest host measures.

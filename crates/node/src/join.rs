@@ -1,6 +1,6 @@
 //! Makes this host a node: with a token, or at the request of the local khad.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,10 +23,10 @@ use crate::{preflight, runtime};
 
 const CONTEXT: &str = "join as a node";
 
-type Steps = mpsc::Sender<std::result::Result<Progress, Status>>;
+pub(crate) type Steps = mpsc::Sender<std::result::Result<Progress, Status>>;
 
 /// The join continues if its client is gone.
-async fn show(steps: &Steps, step: &str, state: State, text: &str) {
+pub(crate) async fn show(steps: &Steps, step: &str, state: State, text: &str) {
     let progress = Progress {
         step: step.to_owned(),
         state: state.into(),
@@ -131,15 +131,20 @@ async fn enrol(
     let (name, configured) = node.config.identity()?;
     let key = credentials::key_or_new(node)?;
     let pin = *token.pin().bytes();
-    let channel = khactl_net::connect_pinned(endpoint, pin)
-        .await
-        .map_err(|cause| error::dial_failed(&cause))?;
+    let address = own_address(node, configured, endpoint).await?;
+    let channel = match khactl_net::connect_pinned_from(Some(address), endpoint, pin).await {
+        Ok(channel) => channel,
+        // The member then explains that it does not see this address, unless it has recorded it.
+        Err(_) => khactl_net::connect_pinned(endpoint, pin)
+            .await
+            .map_err(|cause| error::dial_failed(&cause))?,
+    };
     let mut client = NodeServiceClient::new(channel);
     let mut request = EnrolNodeRequest {
         token_id: token.id().to_owned(),
         token_secret: token.secret().to_vec().into(),
         name: name.clone(),
-        address: own_address(configured, endpoint)?.to_string(),
+        address: address.to_string(),
         csr_pem: key.request(&name).context(CONTEXT)?,
         arch: khactl_bundle::host_arch().to_owned(),
         dry_run: true,
@@ -164,17 +169,29 @@ async fn enrol(
     Ok(())
 }
 
-fn own_address(configured: Option<IpAddr>, endpoint: &str) -> Result<IpAddr> {
+/// The configured address, the one that a node which has joined still has, or the one from which this host reaches `endpoint`.
+async fn own_address(node: &Node, configured: Option<IpAddr>, endpoint: &str) -> Result<IpAddr> {
     let interfaces = network::interfaces().context(CONTEXT)?;
-    let address = configured
-        .or_else(network::default_address)
-        .or_else(|| network::source_address(endpoint.parse::<SocketAddr>().ok()?.ip()));
+    let recorded = node.current().desired.address;
+    let mut address =
+        configured.or(recorded.filter(|own| network::interface_of(&interfaces, *own).is_some()));
+    if address.is_none() {
+        let resolved = tokio::net::lookup_host(endpoint)
+            .await
+            .into_iter()
+            .flatten();
+        let sources = resolved.filter_map(|server| network::source_address(server.ip()));
+        address = sources
+            .filter(|source| !source.is_loopback())
+            .min_by_key(IpAddr::is_ipv6)
+            .or_else(network::default_address);
+    }
     let cause = match address {
         Some(address) if network::interface_of(&interfaces, address).is_some() => {
             return Ok(address);
         }
         Some(address) => format!("this host does not have the address {address}"),
-        None => "this host has no default route that would show its address".to_owned(),
+        None => format!("this host has no route to {endpoint} that would show its address"),
     };
     Err(NodeError::new(
         codes::ADDRESS_NOT_ON_HOST,
@@ -282,6 +299,28 @@ mod tests {
         assert!(check_available(&node, "n1", &other).is_err());
         node.write(RESETTING, "").await.unwrap();
         assert!(check_available(&node, "n1", &own).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_node_keeps_its_recorded_address_while_it_has_it() {
+        let root = tempfile::tempdir().unwrap();
+        let node = Node::new(Config::below(root.path()));
+        let (present, gone) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([192, 0, 2, 9]));
+        for recorded in [present, gone] {
+            let mut membership = Membership {
+                name: "n1".into(),
+                ..Membership::default()
+            };
+            membership.desired.address = Some(recorded);
+            node.store_membership(membership).await.unwrap();
+            let chosen = own_address(&node, None, "192.0.2.1:9443").await.ok();
+            assert_eq!(chosen == Some(recorded), recorded == present);
+        }
+        assert!(
+            own_address(&node, Some(gone), "192.0.2.1:9443")
+                .await
+                .is_err()
+        );
     }
 
     #[tokio::test]

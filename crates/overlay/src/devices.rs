@@ -4,19 +4,28 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::path::Path;
 
 use khactl_model::spec::AddressPrefix;
 
-use crate::Network;
 use crate::layout::{self, BRIDGE, VXLAN};
-use crate::netlink::{Change, Link, Mac, Netlink, Table};
+use crate::netlink::{Change, Link, Mac, Netlink, Route, Table};
 use crate::tools::context;
+use crate::{Network, pod_links};
 
 /// Assumed if the host's address is on the loopback interface, whose MTU says nothing of the network.
 const ETHERNET_MTU: u32 = 1_500;
 
-/// Returns the name of the interface with the host's address, and the Pods' MTU.
-pub(crate) fn ensure(network: &Network, mac: Mac) -> io::Result<(String, u32)> {
+pub(crate) struct Devices {
+    /// The name of the interface with the host's address.
+    pub(crate) underlay: String,
+    /// The index of the VXLAN device.
+    pub(crate) vxlan: u32,
+    /// The Pods' MTU.
+    pub(crate) mtu: u32,
+}
+
+pub(crate) fn ensure(network: &Network, mac: Mac) -> io::Result<Devices> {
     let mut netlink = Netlink::open()?;
     let (links, addresses) = (netlink.links()?, netlink.addresses()?);
     let addresses_of = |link: &Link| -> BTreeSet<AddressPrefix> {
@@ -45,13 +54,16 @@ pub(crate) fn ensure(network: &Network, mac: Mac) -> io::Result<(String, u32)> {
         } else {
             underlay.mtu
         },
-        network.address,
+        network,
     );
 
     let mut ensure_device = |name: &str, mac: Mac, source: Option<IpAddr>| -> io::Result<u32> {
         let link = match links.iter().find(|link| link.name == name) {
             // The bridge is never replaced, because Pods are attached to it.
-            Some(link) if source.is_none() || (link.source == source && link.mac == Some(mac)) => {
+            Some(link)
+                if source.is_none()
+                    || (link.source == source && link.mac == Some(mac) && !link.attached) =>
+            {
                 link.clone()
             }
             outdated => {
@@ -84,17 +96,68 @@ pub(crate) fn ensure(network: &Network, mac: Mac) -> io::Result<(String, u32)> {
         Ok(link.index)
     };
     let index = ensure_device(VXLAN, mac, Some(network.address)).map_err(context(VXLAN))?;
-    if network.runs_pods {
-        // Without an address of its own, a bridge takes that of a Pod, and changes it when the Pod ends.
-        let mut own = mac;
-        own[0] = 0x6e;
-        ensure_device(BRIDGE, own, None).map_err(context(BRIDGE))?;
+    // Without an address of its own, a bridge takes that of a Pod, and changes it when the Pod ends.
+    let mut own = mac;
+    own[0] = 0x6e;
+    let bridge = network.runs_pods.then(|| ensure_device(BRIDGE, own, None));
+    let bridge = bridge.transpose().map_err(context(BRIDGE))?;
+    let routes = netlink.routes(|route| route.index == index || Some(route.index) == bridge)?;
+    ensure_entries(&mut netlink, network, index, &routes)
+        .map_err(context("routes to other nodes"))?;
+    if let Some(bridge) = bridge {
+        ensure_own_routes(&mut netlink, network, bridge, &routes).map_err(context(BRIDGE))?;
+        attach_pods(&mut netlink, &links, bridge);
     }
-    ensure_entries(&mut netlink, network, index).map_err(context("routes to other nodes"))?;
-    Ok((underlay.name.clone(), mtu))
+    Ok(Devices {
+        underlay: underlay.name.clone(),
+        vxlan: index,
+        mtu,
+    })
 }
 
-fn ensure_entries(netlink: &mut Netlink, network: &Network, index: u32) -> io::Result<()> {
+/// The kernel adds these routes with the bridge's addresses, but does not restore one that is deleted.
+fn ensure_own_routes(
+    netlink: &mut Netlink,
+    network: &Network,
+    bridge: u32,
+    present: &BTreeSet<Route>,
+) -> io::Result<()> {
+    let ranges = network
+        .config
+        .ranges
+        .iter()
+        .filter(|range| range.host_bits() > 0);
+    ranges
+        .map(|range| Route {
+            destination: *range,
+            gateway: None,
+            index: bridge,
+        })
+        .filter(|route| !present.contains(route))
+        .try_for_each(|route| netlink.change_route(Change::Set, route))
+}
+
+/// A failure is only logged, because the Pod may have ended meanwhile.
+fn attach_pods(netlink: &mut Netlink, links: &[Link], bridge: u32) {
+    let is_loose = |link: &&Link| link.name.starts_with("veth") && !(link.attached && link.up);
+    let mut names = None;
+    for link in links.iter().filter(is_loose) {
+        let names =
+            names.get_or_insert_with(|| pod_links::names(Path::new(pod_links::RESULTS_DIR)));
+        if names.contains(&link.name)
+            && let Err(error) = netlink.attach(link.index, bridge)
+        {
+            tracing::warn!(interface = link.name, %error, "cannot attach a Pod to the bridge again");
+        }
+    }
+}
+
+fn ensure_entries(
+    netlink: &mut Netlink,
+    network: &Network,
+    index: u32,
+    routes: &BTreeSet<Route>,
+) -> io::Result<()> {
     let entries = layout::entries(network, index);
     let mut result = Ok(());
     for (table, wanted) in [
@@ -106,7 +169,10 @@ fn ensure_entries(netlink: &mut Netlink, network: &Network, index: u32) -> io::R
             netlink.change_neighbor(change, table, index, entry)
         }));
     }
-    let present = netlink.routes(|route| route.index == index && route.gateway.is_some())?;
+    let tunneled = routes
+        .iter()
+        .filter(|route| route.index == index && route.gateway.is_some());
+    let present = tunneled.copied().collect();
     result.and(converge(&present, &entries.routes, |change, route| {
         netlink.change_route(change, route)
     }))

@@ -6,16 +6,19 @@ use std::net::IpAddr;
 
 use khactl_model::nodes::{VXLAN_PORT, overlay_range};
 use khactl_netlink::channel::Channel;
-use khactl_netlink::message::{DUMP, Message};
+use khactl_netlink::message::{DUMP, Message, find_text};
 
 use crate::layout::{BRIDGE, VXLAN};
 use crate::{Network, tools};
 
 pub(crate) const TABLE: &str = "khactl-pods";
 
+// Each is followed by its `NFT_MSG_GET`.
+const NFT_MSG_NEWTABLE: u16 = 0x0a00;
+const NFT_MSG_NEWCHAIN: u16 = 0x0a03;
 const NFT_MSG_NEWRULE: u16 = 0x0a06;
-const NFT_MSG_GETRULE: u16 = 0x0a07;
 const NFPROTO_INET: u8 = 1;
+/// Tables and chains have the table's name in the same attribute.
 const NFTA_RULE_TABLE: u16 = 1;
 
 /// What was installed last.
@@ -39,18 +42,26 @@ impl Firewall {
     }
 }
 
-/// The kernel's encoding of the table's rules, which is much cheaper to get than the output of `nft`. It identifies the table's
-/// content, because there are no counters or named sets.
+/// The kernel's encoding of the table's rules, chains and flags, which is much cheaper to get than the output of `nft`. It identifies
+/// the table's content, because there are no counters or named sets. It is empty if there is no rule.
 fn rules() -> io::Result<Vec<u8>> {
-    let mut request = Message::default();
-    request.begin(NFT_MSG_GETRULE, DUMP, &[NFPROTO_INET, 0, 0, 0]);
-    request.text(NFTA_RULE_TABLE, TABLE);
-    let mut rules = Vec::new();
-    // The header has the generation of the whole ruleset.
-    Channel::netfilter()?.dump(&request, NFT_MSG_NEWRULE, |rule| {
-        rules.extend_from_slice(rule.get(4..).unwrap_or_default());
-    })?;
-    Ok(rules)
+    let (mut channel, mut content) = (Channel::netfilter()?, Vec::new());
+    for kind in [NFT_MSG_NEWRULE, NFT_MSG_NEWCHAIN, NFT_MSG_NEWTABLE] {
+        let mut request = Message::default();
+        request.begin(kind + 1, DUMP, &[NFPROTO_INET, 0, 0, 0]);
+        request.text(NFTA_RULE_TABLE, TABLE);
+        channel.dump(&request, kind, |object| {
+            // The header has the generation of the whole ruleset.
+            let attributes = object.get(4..).unwrap_or_default();
+            if find_text(attributes, NFTA_RULE_TABLE) == Some(TABLE) {
+                content.extend_from_slice(attributes);
+            }
+        })?;
+        if content.is_empty() {
+            break;
+        }
+    }
+    Ok(content)
 }
 
 fn keyword(address: IpAddr) -> &'static str {

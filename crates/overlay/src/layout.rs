@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
-use khactl_model::nodes::overlay_range;
+use khactl_model::nodes::{Peer, overlay_range};
 use khactl_model::spec::AddressPrefix;
 use serde_json::json;
 
@@ -16,6 +16,8 @@ pub(crate) const VXLAN: &str = "kha-vxlan";
 pub(crate) const BRIDGE: &str = "kha-pods";
 /// A reboot ends all Pods, and must free their addresses.
 const IPAM_DIR: &str = "/run/khactl-node/ipam";
+/// The kernel turns IPv6 off on a device with a smaller MTU.
+const IPV6_MTU_MIN: u32 = 1_280;
 
 /// The MAC address of the VXLAN device of the host with these ranges.
 pub(crate) fn mac(ranges: &[AddressPrefix]) -> Option<Mac> {
@@ -34,9 +36,16 @@ pub(crate) fn gateway(range: AddressPrefix) -> IpAddr {
     range.nth(1).unwrap_or(range.address())
 }
 
-/// The MTU that remains after the outer IP, UDP and VXLAN headers and the inner Ethernet header.
-pub(crate) fn mtu(underlay_mtu: u32, address: IpAddr) -> u32 {
-    underlay_mtu.saturating_sub(if address.is_ipv4() { 50 } else { 70 })
+/// The MTU that remains after the outer IP, UDP and VXLAN headers and the inner Ethernet header, or the spec's lower limit.
+pub(crate) fn mtu(underlay_mtu: u32, network: &Network) -> u32 {
+    let fitting = underlay_mtu.saturating_sub(if network.address.is_ipv4() { 50 } else { 70 });
+    let has_ipv6 = network
+        .pod_cidrs
+        .iter()
+        .any(|cidr| cidr.address().is_ipv6());
+    let least = if has_ipv6 { IPV6_MTU_MIN } else { 0 };
+    let limit = network.config.mtu.map(|limit| u32::from(limit).max(least));
+    fitting.min(limit.unwrap_or(fitting))
 }
 
 /// Everything that is routed through the overlay.
@@ -57,23 +66,27 @@ pub(crate) struct Entries {
     pub(crate) tunnels: BTreeSet<Neighbor>,
 }
 
-/// `index` is that of the VXLAN device.
-pub(crate) fn entries(network: &Network, index: u32) -> Entries {
+/// The peers to which a tunnel leads, with their MAC addresses.
+pub(crate) fn remote_peers(network: &Network) -> impl Iterator<Item = (&Peer, Mac)> {
     let routed = routed_ranges(&network.pod_cidrs);
-    let is_remote = |range: &AddressPrefix| {
+    let is_remote = move |range: &AddressPrefix| {
         routed
             .iter()
             .any(|outer| outer.contains(range.address()) && outer.prefix() <= range.prefix())
             && !network.config.ranges.iter().any(|own| own.overlaps(*range))
     };
-    let mut entries = Entries::default();
-    for peer in &network.peers {
-        let usable = peer.address != network.address
+    let usable = network.peers.iter().filter(move |peer| {
+        peer.address != network.address
             && peer.address.is_ipv4() == network.address.is_ipv4()
-            && peer.ranges.iter().all(is_remote);
-        let Some(mac) = mac(&peer.ranges).filter(|_| usable) else {
-            continue;
-        };
+            && peer.ranges.iter().all(&is_remote)
+    });
+    usable.filter_map(|peer| Some((peer, mac(&peer.ranges)?)))
+}
+
+/// `index` is that of the VXLAN device.
+pub(crate) fn entries(network: &Network, index: u32) -> Entries {
+    let mut entries = Entries::default();
+    for (peer, mac) in remote_peers(network) {
         entries.tunnels.insert(Neighbor {
             address: peer.address,
             mac,
@@ -127,7 +140,7 @@ pub(crate) fn cni_config(ranges: &[AddressPrefix], mtu: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use khactl_model::nodes::{NetworkConfig, Peer};
+    use khactl_model::nodes::NetworkConfig;
 
     use super::*;
 
@@ -148,6 +161,29 @@ mod tests {
             assert_eq!(mac(&ranges(text)), Some(expected), "{text}");
         }
         assert_eq!(mac(&[]), None);
+    }
+
+    #[test]
+    fn the_specs_mtu_only_lowers_that_of_the_interface_and_keeps_ipv6_working() {
+        for (limit, pod_cidrs, expected) in [
+            (None, "10.244.0.0/16", 1_450),
+            (Some(9_000), "10.244.0.0/16", 1_450),
+            (Some(1_230), "10.244.0.0/16", 1_230),
+            (Some(1_230), "10.244.0.0/16 fd00:244::/56", 1_280),
+        ] {
+            let network = Network {
+                address: "10.0.0.1".parse().unwrap(),
+                pod_cidrs: ranges(pod_cidrs),
+                service_cidrs: Vec::new(),
+                config: NetworkConfig {
+                    mtu: limit,
+                    ..NetworkConfig::default()
+                },
+                peers: Vec::new(),
+                runs_pods: true,
+            };
+            assert_eq!(mtu(1_500, &network), expected);
+        }
     }
 
     #[test]

@@ -5,11 +5,14 @@
 mod cleanup;
 mod connections;
 mod devices;
+mod echo;
 mod firewall;
 mod host_services;
 mod iptables;
 mod layout;
 mod netlink;
+mod paths;
+mod pod_links;
 mod preflight;
 mod reconcile;
 mod sysctls;
@@ -66,7 +69,7 @@ pub struct Health {
     pub paths: Vec<PeerPath>,
 }
 
-/// Sets up and repairs the network, and resets Pods' connections to a lost API server, until the sender of `wanted` is dropped.
+/// Sets up, repairs and probes the network, and resets Pods' connections to a lost API server, until the sender of `wanted` is dropped.
 /// Neither that nor `None` changes anything on the host.
 pub async fn run(
     options: Options,
@@ -74,8 +77,10 @@ pub async fn run(
     health: watch::Sender<Health>,
 ) {
     let resets = Box::pin(connections::run(wanted.clone()));
-    let repairs = Box::pin(reconcile::run(&options, wanted, &health));
-    futures::future::join(resets, repairs).await;
+    let (probes, wanted_probes) = watch::channel(None);
+    let repairs = Box::pin(reconcile::run(&options, wanted, &probes, &health));
+    let measurements = Box::pin(paths::run(wanted_probes, &health));
+    futures::future::join(resets, futures::future::select(repairs, measurements)).await;
 }
 
 /// The caller or the leader fills in the host.

@@ -22,12 +22,16 @@ const RTM_NEWNEIGH: u16 = 28;
 
 const IFF_UP: u32 = 1;
 const IFF_LOOPBACK: u32 = 8;
+const IFF_NOARP: u32 = 0x80;
 const IFLA_ADDRESS: u16 = 1;
 const IFLA_IFNAME: u16 = 3;
 const IFLA_MTU: u16 = 4;
+const IFLA_MASTER: u16 = 10;
 const IFLA_LINKINFO: u16 = 18;
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
+const IFLA_INFO_SLAVE_DATA: u16 = 5;
+const IFLA_BRPORT_MODE: u16 = 4;
 const IFLA_VXLAN_ID: u16 = 1;
 const IFLA_VXLAN_LOCAL: u16 = 4;
 const IFLA_VXLAN_LEARNING: u16 = 7;
@@ -44,11 +48,14 @@ const RTA_OIF: u16 = 4;
 const RTA_GATEWAY: u16 = 5;
 const RT_TABLE_MAIN: u8 = 254;
 const RTPROT_STATIC: u8 = 4;
+const RT_SCOPE_LINK: u8 = 253;
 const RTN_UNICAST: u8 = 1;
 const RTNH_F_ONLINK: u32 = 4;
 
 const NDA_DST: u16 = 1;
 const NDA_LLADDR: u16 = 2;
+const NDA_PORT: u16 = 6;
+const NDA_VNI: u16 = 7;
 const NUD_PERMANENT: u16 = 0x80;
 const NTF_USE: u8 = 1;
 const NTF_SELF: u8 = 2;
@@ -64,9 +71,12 @@ pub(crate) struct Link {
     pub(crate) name: String,
     pub(crate) mac: Option<Mac>,
     pub(crate) mtu: u32,
+    /// It is up, and uses ARP.
     pub(crate) up: bool,
+    /// It is a port of a bridge or a bond.
+    pub(crate) attached: bool,
     pub(crate) loopback: bool,
-    /// The outer source address of a VXLAN device.
+    /// The outer source address of a VXLAN device that has khactl's network identifier and port.
     pub(crate) source: Option<IpAddr>,
 }
 
@@ -128,6 +138,10 @@ impl Netlink {
             let source = find(attributes, IFLA_LINKINFO)
                 .filter(|info| find_text(info, IFLA_INFO_KIND) == Some("vxlan"))
                 .and_then(|info| find(info, IFLA_INFO_DATA))
+                .filter(|data| {
+                    find_u32(data, IFLA_VXLAN_ID) == Some(VNI)
+                        && find(data, IFLA_VXLAN_PORT) == Some(&VXLAN_PORT.to_be_bytes())
+                })
                 .and_then(|data| {
                     find_address(data, IFLA_VXLAN_LOCAL)
                         .or_else(|| find_address(data, IFLA_VXLAN_LOCAL6))
@@ -138,7 +152,8 @@ impl Netlink {
                 name: find_text(attributes, IFLA_IFNAME)?.to_owned(),
                 mac: find(attributes, IFLA_ADDRESS).and_then(|bytes| bytes.try_into().ok()),
                 mtu: find_u32(attributes, IFLA_MTU)?,
-                up: flags & IFF_UP != 0,
+                up: flags & (IFF_UP | IFF_NOARP) == IFF_UP,
+                attached: find(attributes, IFLA_MASTER).is_some(),
                 loopback: flags & IFF_LOOPBACK != 0,
                 source,
             })
@@ -190,9 +205,26 @@ impl Netlink {
         request.begin(
             RTM_NEWLINK,
             ACK,
-            &[0, index, IFF_UP, IFF_UP].map(u32::to_ne_bytes).concat(),
+            &[0, index, IFF_UP, IFF_UP | IFF_NOARP]
+                .map(u32::to_ne_bytes)
+                .concat(),
         );
         request.attribute(IFLA_MTU, &mtu.to_ne_bytes());
+        self.0.execute(&request)
+    }
+
+    /// Makes a Pod's interface a port of the bridge, in hairpin mode as the bridge plug-in does.
+    pub(crate) fn attach(&mut self, index: u32, bridge: u32) -> io::Result<()> {
+        let header = [0, index, IFF_UP, IFF_UP].map(u32::to_ne_bytes).concat();
+        let mut request = Message::default();
+        request.begin(RTM_NEWLINK, ACK, &header);
+        request.attribute(IFLA_MASTER, &bridge.to_ne_bytes());
+        request.begin(RTM_NEWLINK, ACK, &header);
+        let info = request.nest(IFLA_LINKINFO);
+        let port = request.nest(IFLA_INFO_SLAVE_DATA);
+        request.attribute(IFLA_BRPORT_MODE, &[1]);
+        request.end(port);
+        request.end(info);
         self.0.execute(&request)
     }
 
@@ -248,10 +280,10 @@ impl Netlink {
 
     pub(crate) fn change_route(&mut self, change: Change, route: Route) -> io::Result<()> {
         let destination = route.destination.address();
-        let flags = if destination.is_ipv4() {
-            RTNH_F_ONLINK
-        } else {
-            0
+        let (scope, flags) = match route.gateway {
+            Some(IpAddr::V4(_)) => (0, RTNH_F_ONLINK),
+            Some(IpAddr::V6(_)) => (0, 0),
+            None => (RT_SCOPE_LINK, 0),
         };
         // A deletion without a protocol matches any.
         let protocol = if matches!(change, Change::Set) {
@@ -261,7 +293,7 @@ impl Netlink {
         };
         let header = [
             [family(destination), route.destination.prefix(), 0, 0],
-            [RT_TABLE_MAIN, protocol, 0, RTN_UNICAST],
+            [RT_TABLE_MAIN, protocol, scope, RTN_UNICAST],
             flags.to_ne_bytes(),
         ];
         let mut request = begin(RTM_NEWROUTE, change, &header);
@@ -273,7 +305,7 @@ impl Netlink {
         self.0.execute(&request)
     }
 
-    /// The resolved unicast entries of one interface.
+    /// The resolved unicast entries of one interface, except tunnels to another port or network identifier.
     pub(crate) fn neighbors(&mut self, table: Table, index: u32) -> io::Result<BTreeSet<Neighbor>> {
         let mut selector = [0; 12];
         if matches!(table, Table::Tunnels) {
@@ -282,7 +314,9 @@ impl Netlink {
         let found = self.dump(RTM_NEWNEIGH, &selector, |header, attributes| {
             let address = find_address(attributes, NDA_DST)?;
             let mac: Mac = find(attributes, NDA_LLADDR)?.try_into().ok()?;
-            (word(header, 1)? == index && mac[0] & 1 == 0).then_some(Neighbor { address, mac })
+            let diverted = find(attributes, NDA_PORT).or_else(|| find(attributes, NDA_VNI));
+            (word(header, 1)? == index && mac[0] & 1 == 0 && diverted.is_none())
+                .then_some(Neighbor { address, mac })
         })?;
         Ok(found.into_iter().collect())
     }

@@ -9,11 +9,13 @@ use khactl_sys::clock::boottime;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::devices::Devices;
 use crate::firewall::Firewall;
 use crate::netlink::Mac;
+use crate::paths::Probes;
 use crate::{
     CHANGING, Health, Network, Options, devices, enable_forwarding, host_services, iptables,
-    layout, problem, tools,
+    layout, problem, sysctls, tools,
 };
 
 const INTERVAL_MS: u64 = 3_000;
@@ -25,6 +27,7 @@ const HOST_FIREWALL_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) async fn run(
     options: &Options,
     mut wanted: watch::Receiver<Option<Network>>,
+    probes: &watch::Sender<Option<Probes>>,
     health: &watch::Sender<Health>,
 ) {
     let mut reconciler = Reconciler::default();
@@ -34,13 +37,18 @@ pub(crate) async fn run(
             return;
         }
         let network = wanted.borrow_and_update().clone();
-        let found = if let Some(network) = &network {
+        let mut found = if let Some(network) = &network {
+            reconciler.note_blocked(&health.borrow());
             reconciler.pass(options, network).await
         } else {
             reconciler = Reconciler::default();
             Health::default()
         };
         drop(changing);
+        if let Some(probes) = &reconciler.probes {
+            found.paths = probes.paths(&health.borrow().paths);
+        }
+        probes.send_replace(reconciler.probes.clone());
         if *health.borrow() != found {
             for problem in &found.problems {
                 tracing::warn!(code = %problem.code, "{}", problem.text);
@@ -63,19 +71,43 @@ struct Reconciler {
     host_firewall: Option<(Duration, Option<Problem>)>,
     /// The interface for which the running firewalld has been configured.
     opened: Option<String>,
+    /// Whether a probe has found the VXLAN port blocked.
+    blocked: bool,
+    probes: Option<Probes>,
 }
 
 impl Reconciler {
+    /// Asking firewalld takes seconds of CPU time, so its settings are compared again only when the port turns out to be blocked.
+    fn note_blocked(&mut self, health: &Health) {
+        let blocked = health.paths.iter().any(|path| path.underlay);
+        if blocked && !self.blocked {
+            (self.opened, self.host_firewall) = (None, None);
+        }
+        self.blocked = blocked;
+    }
+
     async fn pass(&mut self, options: &Options, network: &Network) -> Health {
         let mut problems = Vec::new();
         let result = if let Some(mac) = layout::mac(&network.config.ranges) {
             self.set_up(options, network, mac, &mut problems)
                 .await
-                .map(|()| true)
+                .map(|devices| Some((devices, mac)))
         } else {
             // An earlier range may now belong to another node.
-            tools::remove_file(&options.cni_file()).map(|_| false)
+            tools::remove_file(&options.cni_file()).map(|_| None)
         };
+        let previous = self.probes.take();
+        if let Ok(Some((devices, mac))) = &result {
+            match Probes::new(previous.as_ref(), network, devices, *mac) {
+                Ok(probes) => self.probes = Some(probes),
+                Err(error) => problems.push(problem(
+                    codes::OVERLAY_PROBE_FAILED,
+                    "",
+                    format!("cannot probe the pod network: {error}"),
+                    "run khanode as root, without a sandbox",
+                )),
+            }
+        }
         if let Err(error) = &result {
             problems.push(problem(
                 codes::OVERLAY_SETUP_FAILED,
@@ -97,7 +129,7 @@ impl Reconciler {
             ));
         }
         Health {
-            ready: result.unwrap_or(false),
+            ready: matches!(result, Ok(Some(_))),
             problems,
             paths: Vec::new(),
         }
@@ -110,20 +142,23 @@ impl Reconciler {
         network: &Network,
         mac: Mac,
         problems: &mut Vec<Problem>,
-    ) -> io::Result<()> {
+    ) -> io::Result<Devices> {
         enable_forwarding(options, &network.pod_cidrs)?;
         let unmanaged = host_services::set_unmanaged(options, true).await;
         problems.extend(host_problem("NetworkManager", unmanaged));
         let reloaded = self.firewall.ensure(network).await?;
         let owned = network.clone();
-        let (interface, mtu) = tools::blocking(move || devices::ensure(&owned, mac)).await?;
+        let devices = tools::blocking(move || devices::ensure(&owned, mac)).await?;
+        sysctls::forward_on_own_devices()?;
         if reloaded
             || self
                 .host_firewall
                 .as_ref()
                 .is_none_or(|(at, _)| boottime().saturating_sub(*at) >= HOST_FIREWALL_INTERVAL)
         {
-            let result = self.open_host_firewall(options, network, interface).await;
+            let result = self
+                .open_host_firewall(options, network, devices.underlay.clone())
+                .await;
             self.host_firewall = Some((boottime(), host_problem("firewall", result)));
         }
         problems.extend(
@@ -134,9 +169,12 @@ impl Reconciler {
         // A member that gets a kubelet has only its overlay address at first.
         let ranges = &network.config.ranges;
         if network.runs_pods && ranges.iter().all(|range| range.host_bits() > 0) {
-            tools::write_file(&options.cni_file(), &layout::cni_config(ranges, mtu))?;
+            tools::write_file(
+                &options.cni_file(),
+                &layout::cni_config(ranges, devices.mtu),
+            )?;
         }
-        Ok(())
+        Ok(devices)
     }
 
     async fn open_host_firewall(

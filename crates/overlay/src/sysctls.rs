@@ -6,6 +6,7 @@ use std::{fs, io};
 use khactl_model::spec::AddressPrefix;
 
 use crate::Options;
+use crate::layout::{BRIDGE, VXLAN};
 use crate::tools::context;
 use crate::undo::Undo;
 
@@ -58,6 +59,13 @@ pub fn enable_forwarding(options: &Options, pod_cidrs: &[AddressPrefix]) -> io::
         }
     })?;
     wanted.iter().try_for_each(|(name, value)| set(name, value))
+}
+
+/// IPv4 forwarding can also be turned off for one device. Nothing is recorded, because a reset deletes these devices.
+pub(crate) fn forward_on_own_devices() -> io::Result<()> {
+    [BRIDGE, VXLAN]
+        .iter()
+        .try_for_each(|device| set(&format!("ipv4/conf/{device}/forwarding"), "1"))
 }
 
 /// The `accept_ra` of the interfaces that would lose their default route when forwarding is turned on. Pods are never routers.

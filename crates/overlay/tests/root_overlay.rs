@@ -17,7 +17,7 @@ use khactl_sys::clock::boottime;
 use khactl_sys::own_network::within_own_network;
 use tokio::sync::watch;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(45);
 
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = boottime();
@@ -162,6 +162,7 @@ fn options(directory: &tempfile::TempDir) -> Options {
 
 struct Agent {
     wanted: watch::Sender<Option<Network>>,
+    health: watch::Receiver<Health>,
     thread: JoinHandle<()>,
     directory: tempfile::TempDir,
 }
@@ -174,15 +175,11 @@ impl Agent {
         let run = khactl_overlay::run(options(&directory), receiver, sender);
         let thread = host.enter(|| thread::spawn(|| block_on(run)));
         until("the first result", || *health.borrow() != Health::default());
-        assert_eq!(
-            *health.borrow(),
-            Health {
-                ready: true,
-                ..Health::default()
-            }
-        );
+        let first = health.borrow().clone();
+        assert!(first.ready && first.problems.is_empty(), "{first:?}");
         Self {
             wanted,
+            health,
             thread,
             directory,
         }
@@ -206,6 +203,17 @@ impl Agent {
             "ip route add default via 10.244.{id}.1; ip -6 route add default via fd00:244:0:{id}::1"
         ));
         pod
+    }
+
+    /// Waits until the paths to the other hosts carry these sizes, and have these answers from the underlay.
+    fn await_paths(&self, expected: [(u32, bool); 2]) {
+        until(&format!("the paths {expected:?}"), || {
+            let paths = self.health.borrow().paths.clone();
+            let measured = paths.iter().filter(|path| path.is_measured());
+            measured
+                .map(|path| (path.carried, path.underlay))
+                .eq(expected)
+        });
     }
 
     fn stop(self) -> tempfile::TempDir {
@@ -270,6 +278,75 @@ fn traffic_of_both_families_survives_repairs_and_a_reset_undoes_everything() {
         );
         assert_eq!(one.sh(settings), original);
     }
+}
+
+#[test]
+fn whatever_is_altered_is_restored() {
+    let (_switch, [one, two, member]) = hosts();
+    let [first, second, third] = [(&one, 1), (&two, 2), (&member, 3)]
+        .map(|(host, id)| Agent::start(host, network("10.77.0.", id)));
+    let (near, far) = (first.pod(&one, 1), second.pod(&two, 2));
+    let cni = first.directory.path().join("cni/10-khactl.conflist");
+    let cni = cni.display();
+    let state = format!(
+        "nft list ruleset; (ip route; ip -6 route | grep fd) | grep -o '.* dev kha-[a-z]*' | sort -u; ip neigh show dev kha-vxlan nud permanent | sort; \
+         bridge fdb show dev kha-vxlan | sort; ip -d link show kha-vxlan | grep -o '<.*> mtu [0-9]*\\|vxlan id [0-9]*'; \
+         cat /proc/sys/net/ipv4/conf/kha-*/forwarding {cni} || true"
+    );
+    let original = one.sh(&state);
+    let peer = "6a:18:00:0a:f4:02";
+    for damage in [
+        format!(
+            "nft 'chain inet khactl-pods forward {{ policy drop; }}'; ip route del 10.244.1.0/24; ip -6 route del fd00:244:0:1::/64; \
+             ip route replace 10.244.2.0/24 via 10.77.0.3; bridge fdb replace {peer} dev kha-vxlan dst 10.77.0.2 port 9; \
+             ip neigh replace 10.244.2.1 lladdr 02:00:00:00:00:01 dev kha-vxlan; echo 0 >/proc/sys/net/ipv4/conf/kha-pods/forwarding; \
+             echo >{cni}"
+        ),
+        format!("nft 'add table inet khactl-pods {{ flags dormant; }}'; ip link set kha-vxlan arp off mtu 1300; rm {cni}"),
+        "nft flush chain inet khactl-pods postrouting; ip route flush dev kha-vxlan; ip neigh flush dev kha-vxlan nud all".to_owned(),
+    ] {
+        one.sh(&damage);
+        until(&damage, || one.sh(&state) == original);
+        near.send(&far, "10.244.2.2");
+        near.send(&far, "fd00:244:0:2::2");
+    }
+    for agent in [first, second, third] {
+        agent.stop();
+    }
+}
+
+#[test]
+fn probes_tell_a_blocked_port_a_lost_host_and_a_small_mtu_apart_and_need_no_icmp() {
+    let (switch, [one, two, member]) = hosts();
+    // Only the kernel answers, as on a host whose agent does not probe.
+    for (host, id) in [(&two, 2), (&member, 3)] {
+        Agent::start(host, network("10.77.0.", id)).stop();
+    }
+    let filter = |host: &Namespace, rule: &str| {
+        host.sh(&format!("nft 'table inet site {{ chain input {{ type filter hook input priority 0; {rule} drop; }}; }}'"));
+    };
+    filter(&two, "meta l4proto icmp");
+    filter(&member, "udp dport 8472");
+    let agent = Agent::start(&one, network("10.77.0.", 1));
+    agent.await_paths([(1_350, false), (0, true)]);
+
+    filter(&two, "meta length > 1340");
+    switch.sh("ip link set port3 down");
+    agent.await_paths([(1_290, false), (0, false)]);
+
+    member.sh("nft delete table inet site");
+    switch.sh("ip link set port3 up");
+    agent
+        .wanted
+        .send_modify(|wanted| wanted.as_mut().unwrap().config.mtu = Some(1_285));
+    agent.await_paths([(1_285, false), (1_285, false)]);
+    assert!(
+        agent
+            .pod(&one, 1)
+            .sh("ip link show eth0")
+            .contains("mtu 1285")
+    );
+    agent.stop();
 }
 
 #[test]

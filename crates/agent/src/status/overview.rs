@@ -163,6 +163,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         upgrade: None,
         keys: Vec::new(),
         etcd_timing: None,
+        pod_network: None,
         nodes: None,
         maintenance: state.nodes.maintenance.keys().cloned().collect(),
         network: None,

@@ -22,5 +22,21 @@ sections! {
         OVERLAY_FAMILIES_DIFFER = "KHA4306",
             "The recorded addresses of two hosts are of different IP families, so no tunnel connects their Pods.",
             "Give all hosts an `advertiseAddress` of the same family, and join the changed nodes again.";
+        OVERLAY_PORT_BLOCKED = "KHA4307",
+            "Hosts answer each other's pings, but nothing passes the pod network between them. A firewall probably drops 8472/udp.",
+            "Allow 8472/udp in both directions between all hosts, in their firewalls and in any security group. `khactl network` \
+             lists the paths.";
+        OVERLAY_HOST_UNREACHABLE = "KHA4308",
+            "A host reports to the leader, but answers neither through the pod network nor a ping at its recorded address. That \
+             address is wrong, or a firewall drops both.",
+            "If other hosts cannot reach the address, set `advertiseAddress` in the node's `/etc/khactl/khad.yaml`, and join it again \
+             with a new token. Otherwise allow 8472/udp between all hosts.";
+        OVERLAY_PATH_MTU = "KHA4309",
+            "The pod network carries small packets between two hosts, but loses those of the Pods' MTU. Connections stall.",
+            "Correct the MTU of the hosts' interfaces, or of the switch ports and tunnels between them. Or set `spec.nodes.mtu` to the \
+             size in the message.";
+        OVERLAY_PROBE_FAILED = "KHA4310",
+            "khanode cannot probe the pod network, so a fault of it may go unnoticed.",
+            "Run khanode as root, with the capability `CAP_NET_RAW` and access to packet sockets.";
     }
 }

@@ -25,8 +25,9 @@ sections! {
             "The leader fetches it from any member that has it. If none does, run `khactl bundle import` on a member.";
         NODE_STATUS_UNREACHED = "KHA4507",
             "The built-in network does not reach a Node's Pods: khactl does not run that Node, or has not accepted its pod ranges.",
-            "Drain and delete the Node. If kubeadm joined it, run `kubeadm reset` there, disable its kubelet and containerd, and join \
-             it with a token from `khactl token create --role node`. Otherwise reboot it, so that it registers again.";
+            "Drain and delete the Node. If khactl has removed its host, run `khactl reset` there. To take over a host that another tool \
+             joined, undo that join, disable its kubelet and containerd, and join it with a token from `khactl token create --role node`. \
+             If khactl runs the Node, reboot it, so that it registers again.";
         NODE_STATUS_POLICY_IGNORED = "KHA4508",
             "Advisory: a NetworkPolicy exists, but the built-in network enforces none.",
             "Do not rely on it for isolation. That takes a cluster with `network: none`, and a plug-in such as Calico or Cilium.";

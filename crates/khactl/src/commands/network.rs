@@ -1,4 +1,4 @@
-//! `khactl network`: the links between the members, and what each member measures of itself.
+//! `khactl network`: the links between the members, what each member measures of itself, and the paths of the pod network.
 
 use khactl_errors::codes;
 use khactl_model::health::{HostMeasurements, LinkStatus, NetworkStatus};
@@ -11,6 +11,11 @@ use crate::output::{Output, table, warn};
 use crate::refusal::parse;
 
 const CONTEXT: &str = "show the network";
+const PATH_CODES: [&str; 3] = [
+    codes::OVERLAY_PORT_BLOCKED,
+    codes::OVERLAY_HOST_UNREACHABLE,
+    codes::OVERLAY_PATH_MTU,
+];
 
 pub(super) async fn run(agent: &Agent, output: Output) -> Result<(), Failure> {
     let json = status::fetch_json(agent).await?;
@@ -26,7 +31,10 @@ pub(super) async fn run(agent: &Agent, output: Output) -> Result<(), Failure> {
         ));
     }
     // Pass the agent's JSON through, because a newer agent may send unknown fields.
-    let value: serde_json::Value = parse(CONTEXT, &json)?;
+    let mut value: serde_json::Value = parse(CONTEXT, &json)?;
+    if status.pod_network.is_some() {
+        value["network"]["pod_network"] = value["pod_network"].take();
+    }
     output.show(&value["network"], || render(&status, network))
 }
 
@@ -49,7 +57,12 @@ fn unmeasured(status: &ClusterStatus) -> Failure {
 }
 
 fn render(status: &ClusterStatus, network: &NetworkStatus) -> String {
-    let sections = [matrix(network), faults(network), hosts(status, network)];
+    let sections = [
+        matrix(network),
+        faults(network),
+        hosts(status, network),
+        pods(status),
+    ];
     let shown: Vec<_> = sections.into_iter().filter(|s| !s.is_empty()).collect();
     shown.join("\n\n")
 }
@@ -119,15 +132,89 @@ fn hosts(status: &ClusterStatus, network: &NetworkStatus) -> String {
     table(&header, network.hosts.iter().map(row))
 }
 
+/// The faulty paths, and what the leader concludes from them.
+fn pods(status: &ClusterStatus) -> String {
+    let Some(network) = &status.pod_network else {
+        return String::new();
+    };
+    let mut lines = vec![match network.measured {
+        0 => "pod network: no path has been measured".to_owned(),
+        all => format!(
+            "pod network: {} of {all} measured paths carry full-size packets",
+            all.saturating_sub(network.faulty)
+        ),
+    }];
+    let faults = network.faults.iter();
+    lines.extend(faults.map(|link| format!("{} to {}: {}", link.from, link.to, link.detail)));
+    if network.faulty > network.faults.len() {
+        lines.push(format!(
+            "and {} more",
+            network.faulty - network.faults.len()
+        ));
+    }
+    for found in status
+        .problems
+        .iter()
+        .filter(|found| PATH_CODES.contains(&found.code.as_str()))
+    {
+        let name = format!("{} {}", found.code, found.host);
+        lines.push(format!(
+            "\n{}: {}\n  try: {}",
+            name.trim_end(),
+            found.text,
+            found.advice
+        ));
+    }
+    lines.join("\n")
+}
+
 fn milliseconds(us: u32) -> String {
     format!("{:.1}ms", f64::from(us) / 1e3)
 }
 
 #[cfg(test)]
 mod tests {
-    use khactl_model::status::HostStatus;
+    use khactl_model::nodes::PodNetworkStatus;
+    use khactl_model::status::{HostStatus, Problem};
 
     use super::*;
+
+    #[test]
+    fn the_pod_network_has_its_faults_and_only_its_own_problems() {
+        let problem = |code: &str| Problem {
+            code: code.into(),
+            host: "n2".into(),
+            subject: String::new(),
+            text: "it is blocked".into(),
+            advice: "open the port".into(),
+        };
+        let fault = LinkStatus {
+            from: "n1".into(),
+            to: "n2".into(),
+            detail: "no answer".into(),
+            ..LinkStatus::default()
+        };
+        let status = ClusterStatus {
+            pod_network: Some(PodNetworkStatus {
+                measured: 6,
+                faulty: 4,
+                faults: vec![fault],
+            }),
+            problems: vec![
+                problem(codes::OVERLAY_PORT_BLOCKED),
+                problem(codes::CRASH_LOOP),
+            ],
+            ..ClusterStatus::default()
+        };
+        insta::assert_snapshot!(pods(&status), @r"
+        pod network: 2 of 6 measured paths carry full-size packets
+        n1 to n2: no answer
+        and 3 more
+
+        KHA4307 n2: it is blocked
+          try: open the port
+        ");
+    }
 
     #[test]
     fn faults_stand_out_in_the_matrix_and_are_explained_below_it() {

@@ -1,7 +1,8 @@
-//! Reports the Deployments, DaemonSets and StatefulSets of the manifest sets that are stuck or crash-looping.
+//! Reports the Deployments, DaemonSets and StatefulSets of the manifest sets that are stuck or crash-looping, and their failed Jobs.
 //!
 //! Durations come from the objects' own timestamps where there are any, so that a new leader reaches the same result at once.
 
+mod job;
 mod pod;
 mod workload;
 
@@ -15,10 +16,16 @@ use super::problem;
 use crate::api::escape;
 use crate::node::Node;
 use crate::{Api, ApiError};
+use job::Job;
 use pod::Pod;
 use workload::{Progress, Workload};
 
-const KINDS: [&str; 3] = ["Deployment", "DaemonSet", "StatefulSet"];
+const KINDS: [(&str, &str); 4] = [
+    ("apps", "Deployment"),
+    ("apps", "DaemonSet"),
+    ("apps", "StatefulSet"),
+    ("batch", "Job"),
+];
 /// Limits the API load. Further workloads are examined in the next passes.
 const WORKLOADS_PER_PASS: usize = 30;
 /// How long an error may last, for example while a Secret is still being created.
@@ -89,10 +96,17 @@ impl Rollouts {
             record.last_pass = self.passes;
             let namespace = escape(object.effective_namespace());
             let path = format!(
-                "/apis/apps/v1/namespaces/{namespace}/{}s/{}",
+                "/apis/{}/v1/namespaces/{namespace}/{}s/{}",
+                object.group(),
                 object.kind.to_lowercase(),
                 escape(&object.name)
             );
+            if object.kind == "Job" {
+                let job = api.find::<Job>(&path).await?;
+                record.finding = job.and_then(|job| job.failure(set, object));
+                record.conclusive = true;
+                continue;
+            }
             let Some(workload) = api.find::<Workload>(&path).await? else {
                 (record.conclusive, record.shortfall, record.finding) = (true, None, None);
                 continue;
@@ -164,7 +178,7 @@ impl Record {
 fn workloads(manifests: &Manifests) -> BTreeMap<&ObjectRef, &str> {
     manifests
         .desired()
-        .filter(|(_, object)| object.group() == "apps" && KINDS.contains(&object.kind.as_str()))
+        .filter(|(_, object)| KINDS.contains(&(object.group(), object.kind.as_str())))
         .map(|(set, object)| (object, set))
         .collect()
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct NodesSummary {
     pub total: u32,
-    /// Those that report, are healthy, and have a Ready Node.
+    /// Those that report, are healthy, have a Ready Node, and have no fault in the pod network.
     pub ready: u32,
     /// Those that run the spec's bundle and configuration.
     pub up_to_date: u32,

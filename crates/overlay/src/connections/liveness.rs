@@ -4,17 +4,17 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
-use std::os::fd::OwnedFd;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use khactl_netlink::segment::checksum;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, sockopt};
+use rustix::net::sockopt;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+
+use crate::echo::Echo;
 
 const ECHO_INTERVAL: Duration = Duration::from_millis(400);
 /// When each attempt starts. The kernel would repeat a lost SYN only after a second.
@@ -22,8 +22,6 @@ const CONNECT_DELAYS_MS: [u64; 3] = [0, 200, 400];
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 /// The other hosts are tried between those attempts, so an outage of this node cannot fail all of them and spare this one.
 const OTHERS_DELAY_MS: u64 = 100;
-/// Bounds the work if the host sends other ICMP messages.
-const READS_MAX: usize = 256;
 
 /// Keeps `server` in `lost` while it is lost. Never returns.
 pub(super) async fn monitor(
@@ -44,50 +42,6 @@ pub(super) async fn monitor(
         } else if lost.send_if_modified(|all| all.insert(server)) {
             tracing::info!(%server, "the host of an API server does not answer, so Pods' connections to it are reset");
         }
-    }
-}
-
-struct Echo {
-    socket: OwnedFd,
-    ipv4: bool,
-}
-
-impl Echo {
-    fn open(host: IpAddr) -> io::Result<Self> {
-        let ipv4 = host.is_ipv4();
-        let (family, protocol) = if ipv4 {
-            (AddressFamily::INET, ipproto::ICMP)
-        } else {
-            (AddressFamily::INET6, ipproto::ICMPV6)
-        };
-        let socket = rustix::net::socket_with(
-            family,
-            SocketType::RAW,
-            SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
-            Some(protocol),
-        )?;
-        // It now receives only from that host.
-        rustix::net::connect(&socket, &SocketAddr::new(host, 0))?;
-        Ok(Self { socket, ipv4 })
-    }
-
-    fn send(&self) -> bool {
-        let mut request = [if self.ipv4 { 8 } else { 128 }, 0, 0, 0, b'k', b'h', 0, 0];
-        // The kernel computes the checksum of ICMPv6.
-        if self.ipv4 {
-            let sum = checksum(&request);
-            request[2..4].copy_from_slice(&sum);
-        }
-        rustix::io::write(&self.socket, &request).is_ok()
-    }
-
-    /// Any message from the host shows that its kernel runs.
-    fn was_answered(&self) -> bool {
-        let mut buffer = [0_u8; 1];
-        (0..READS_MAX)
-            .take_while(|_| rustix::io::read(&self.socket, &mut buffer[..]).is_ok())
-            .count()
-            > 0
     }
 }
 

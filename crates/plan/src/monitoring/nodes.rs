@@ -1,14 +1,16 @@
 //! The state of each node, from its record, its report and its Node object.
 
+mod paths;
 mod problems;
 
 use khactl_model::nodes::{NODE_SILENT_MS, NodeFacts, NodeReport, NodeStatus, NodesSummary};
-use khactl_model::spec::ClusterSpec;
+use khactl_model::spec::{ClusterSpec, PodNetwork};
 use khactl_model::state::{ClusterState, NodeRecord};
 use khactl_model::status::ClusterStatus;
 
 use super::downtime;
 use crate::nodes::has_kubelet;
+use paths::{PATH_CODES, Paths};
 
 pub use problems::Coverage;
 pub(super) use problems::is_node_code;
@@ -63,10 +65,14 @@ pub struct NodesView<'a> {
 impl NodesView<'_> {
     /// The nodes with a kubelet, by name.
     pub fn list(&self) -> Vec<NodeStatus> {
+        self.list_with(&Paths::assess(self))
+    }
+
+    fn list_with(&self, paths: &Paths<'_>) -> Vec<NodeStatus> {
         let records = self.state.nodes.records.iter();
         records
             .filter(|(name, _)| has_kubelet(self.spec, self.state, name))
-            .map(|(name, record)| self.status(name, record))
+            .map(|(name, record)| self.status(name, record, paths))
             .collect()
     }
 
@@ -75,8 +81,10 @@ impl NodesView<'_> {
         let Some(spec) = &self.spec.nodes else {
             return Coverage::default();
         };
-        status.nodes = Some(summarize(self.list()));
-        problems::add(self, spec, status)
+        let paths = Paths::assess(self);
+        status.nodes = Some(summarize(self.list_with(&paths)));
+        status.pod_network = (spec.network == PodNetwork::Builtin).then(|| paths.status());
+        problems::add(self, spec, paths, status)
     }
 
     /// Whether every running node has had time to find this leader.
@@ -131,7 +139,12 @@ impl NodesView<'_> {
     }
 
     /// A silent node shows the versions of its last report.
-    fn status(&self, name: &str, record: &NodeRecord) -> NodeStatus {
+    fn status(&self, name: &str, record: &NodeRecord, paths: &Paths<'_>) -> NodeStatus {
+        let is_cut_off = paths.affected.contains(name);
+        let phase = match self.phase(name, record) {
+            Phase::Ready if is_cut_off => Phase::NotReady,
+            phase => phase,
+        };
         let empty = NodeReport::default();
         let report = self
             .facts
@@ -147,8 +160,8 @@ impl NodesView<'_> {
             name: name.to_owned(),
             address: record.address.to_string(),
             role: role.to_owned(),
-            state: STATES[self.phase(name, record) as usize].to_owned(),
-            ready: self.health(name) == Phase::Ready,
+            state: STATES[phase as usize].to_owned(),
+            ready: self.health(name) == Phase::Ready && !is_cut_off,
             up_to_date: self
                 .facts
                 .config

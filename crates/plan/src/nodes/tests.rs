@@ -216,10 +216,12 @@ fn a_report_is_bounded_and_concerns_only_its_node() {
     };
     let mut report = NodeReport {
         problems: vec![problem; 50],
+        paths: vec![khactl_model::nodes::PeerPath::unmeasured([10, 0, 0, 1].into()); 50],
         ..NodeReport::default()
     };
     sanitize("n1", &mut report);
     assert_eq!(report.problems.len(), REPORT_PROBLEMS_MAX);
+    assert_eq!(report.paths.len(), PATHS_MAX);
     let kept = &report.problems[0];
     assert_eq!(
         (&*kept.host, &*kept.advice, kept.text.chars().count()),

@@ -346,6 +346,7 @@ mod tests {
     fn example() -> ClusterStatus {
         ClusterStatus {
             etcd_timing: None,
+            pod_network: None,
             nodes: None,
             maintenance: Vec::new(),
             network: None,

@@ -225,3 +225,37 @@ async fn many_workloads_are_examined_over_several_passes() {
         assert_eq!(rollouts.findings().is_some(), conclusive);
     }
 }
+
+#[tokio::test]
+async fn a_job_is_a_problem_only_while_it_has_failed() {
+    let (api, server) = crate::fake::start();
+    let (mut manifests, mut rollouts) = (daemon_sets(0), Rollouts::default());
+    let job = ObjectRef {
+        api_version: "batch/v1".to_owned(),
+        kind: "Job".to_owned(),
+        namespace: String::new(),
+        name: "migrate".to_owned(),
+    };
+    manifests.sets.get_mut("apps").unwrap().objects = [job].into();
+    let failed = "in the manifest set apps, Job default/migrate has failed";
+    for (kind, reason, expected) in [
+        ("Suspended", "JobSuspended", None),
+        (
+            "Failed",
+            "BackoffLimitExceeded",
+            Some("BackoffLimitExceeded"),
+        ),
+        ("Failed", "canary", Some("unknown reason")),
+        ("Complete", "", None),
+    ] {
+        let conditions = json!([{"type": kind, "status": "True", "reason": reason}]);
+        let path = "/apis/batch/v1/namespaces/default/jobs/migrate";
+        server
+            .lock()
+            .unwrap()
+            .put(path, json!({"status": {"conditions": conditions}}));
+        rollouts.pass(&api, &manifests, &[], NOW_S).await.unwrap();
+        let text = rollouts.findings().unwrap().0.pop().map(|found| found.text);
+        assert_eq!(text, expected.map(|reason| format!("{failed} ({reason})")));
+    }
+}

@@ -8,7 +8,7 @@ use khactl_model::nodes::NodeReport;
 use khactl_model::spec::{NodesSpec, PodNetwork};
 use khactl_model::status::{ClusterStatus, Problem};
 
-use super::{NodesView, Phase, field};
+use super::{NodesView, PATH_CODES, Paths, Phase, field};
 use crate::nodes::has_kubelet;
 use crate::version;
 
@@ -43,6 +43,8 @@ pub struct Coverage {
     /// The empty name stands for the problems without a host.
     hidden_hosts: BTreeSet<String>,
     lacks_objects: bool,
+    /// The hosts whose paths in the pod network are not known.
+    unprobed: BTreeSet<String>,
 }
 
 impl Coverage {
@@ -51,12 +53,23 @@ impl Coverage {
         if self.lacks_objects && problem.code == codes::NODE_STATUS_UNREACHED {
             return false;
         }
+        let is_unprobed = |name: &String| self.unprobed.contains(name);
+        if PATH_CODES.contains(&problem.code.as_str())
+            && (is_unprobed(&problem.host) || is_unprobed(&problem.subject))
+        {
+            return false;
+        }
         !(is_node_code(&problem.code) && self.hidden_hosts.contains(&problem.host))
     }
 }
 
-pub(super) fn add(view: &NodesView<'_>, spec: &NodesSpec, status: &mut ClusterStatus) -> Coverage {
-    let (mut found, mut hidden_hosts) = (Vec::new(), BTreeSet::new());
+pub(super) fn add(
+    view: &NodesView<'_>,
+    spec: &NodesSpec,
+    paths: Paths<'_>,
+    status: &mut ClusterStatus,
+) -> Coverage {
+    let (mut found, mut hidden_hosts) = (paths.problems, BTreeSet::new());
     let lacks_objects = view.facts.objects.is_none();
     if !view.is_settled() || lacks_objects {
         hidden_hosts.insert(String::new());
@@ -132,6 +145,7 @@ pub(super) fn add(view: &NodesView<'_>, spec: &NodesSpec, status: &mut ClusterSt
     Coverage {
         hidden_hosts,
         lacks_objects,
+        unprobed: paths.unknown.into_iter().map(str::to_owned).collect(),
     }
 }
 
@@ -223,7 +237,7 @@ fn not_ready(view: &NodesView<'_>, spec: &NodesSpec, name: &str, report: &NodeRe
     } else if view.facts.object(name).is_none() {
         (
             "its kubelet runs, but has no Node object",
-            format!("{logs}; a kubelet registers only when it starts"),
+            format!("run `khactl restart kubelet` there, because a kubelet registers only when it starts; if that does not help, {logs}"),
         )
     } else if spec.network == PodNetwork::None {
         (
@@ -252,8 +266,8 @@ fn unreached(view: &NodesView<'_>) -> Vec<Problem> {
         let (cause, advice) = match record {
             None if !nodes.removed.contains(name) => (
                 "khactl does not run this Node",
-                "drain and delete the Node. To keep the host, run `kubeadm reset` there, disable its kubelet and containerd, and join \
-                 it with a token from `khactl token create --role node`",
+                "drain and delete the Node. If khactl has removed the host, run `khactl reset` there. If another tool joined it, undo \
+                 that, disable its kubelet and containerd, and join it with a token from `khactl token create --role node`",
             ),
             Some(record) if matches!(view.phase(name, record), Phase::Ready | Phase::NotReady) => {
                 if object.pod_cidrs.is_empty() {

@@ -1,3 +1,5 @@
+mod paths;
+
 use khactl_errors::codes;
 use khactl_model::command::{Command, CreateCluster, Entry, OperationKind};
 use khactl_model::nodes::{NodeConfig, NodeObject};
@@ -297,6 +299,15 @@ fn a_thousand_failing_nodes_make_a_short_status() {
         ),
         (1_001, 1, 1_001, TROUBLED_MAX)
     );
+}
+
+#[test]
+fn every_problem_of_a_nodes_host_reaches_the_status_under_its_own_code() {
+    for entry in codes::entries().filter(|entry| entry.code.starts_with("KHA42")) {
+        let mut world = World::new("", 1);
+        world.report().problems = vec![problem(entry.code, "")];
+        assert_eq!(world.codes(), [entry.code]);
+    }
 }
 
 #[test]
