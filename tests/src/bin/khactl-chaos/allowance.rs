@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use khactl_tests::MayFail;
+use khactl_tests::{LONG, MayFail};
 
 use crate::schedule::{Command, Round};
 
@@ -12,6 +12,11 @@ pub(crate) fn may_fail(round: &Round, convergence: Duration) -> MayFail {
     let faults: Duration = round.waves.iter().map(|wave| wave.gap + wave.hold).sum();
     let until_converged = MayFail::outage(faults + convergence);
     match command {
+        // The node may have all replicas of CoreDNS.
+        _ if round.node_fault.is_some() => MayFail {
+            api_outage: MayFail::AT_FAILOVER.api_outage,
+            ..MayFail::outage(LONG + convergence)
+        },
         // It stops every API server.
         Some(Command::Restore) => until_converged,
         Some(Command::Reboot) if round.waves.is_empty() => MayFail::AT_REBOOTS,

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum};
 use khactl_lab::{LabHost, LabOptions};
 use khactl_sys::clock::boottime;
@@ -54,7 +54,7 @@ struct Arguments {
     /// The number of hosts
     #[arg(long, value_name = "N", env = "KHACTL_CHAOS_HOSTS", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=7))]
     hosts: u8,
-    /// The number of nodes; commands affect them, and faults do not
+    /// The number of nodes
     #[arg(
         long,
         value_name = "N",
@@ -73,15 +73,28 @@ struct Arguments {
     logs: Option<PathBuf>,
 }
 
+impl Arguments {
+    fn kinds(&self) -> Result<Vec<Kind>> {
+        let is_possible = |kind: &Kind| self.nodes > 0 || !Kind::OF_NODES.contains(kind);
+        ensure!(
+            self.only.iter().all(is_possible),
+            "the faults of nodes need a node; set KHACTL_CHAOS_NODES to 1 or more"
+        );
+        if self.only.is_empty() {
+            return Ok(Kind::value_variants()
+                .iter()
+                .copied()
+                .filter(is_possible)
+                .collect());
+        }
+        Ok(self.only.clone())
+    }
+}
+
 fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
     let mut random = Random::seeded();
-    let all = Kind::value_variants();
-    let kinds = if arguments.only.is_empty() {
-        all
-    } else {
-        &arguments.only
-    };
+    let kinds = arguments.kinds()?;
     let repair = [
         Kind::Damage,
         Kind::Rollback,
@@ -92,7 +105,8 @@ fn main() -> Result<ExitCode> {
     .any(|kind| kinds.contains(kind));
     let mut schedule = Schedule {
         hosts: arguments.hosts.into(),
-        kinds: kinds.to_vec(),
+        nodes: arguments.nodes,
+        kinds: kinds.clone(),
         dice: |sides| *random.choose(&(0..sides).collect::<Vec<_>>()),
     };
     let bundle = if kinds.contains(&Kind::Upgrade) {

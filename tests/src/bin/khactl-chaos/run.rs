@@ -94,6 +94,13 @@ impl<'a> Run<'a> {
         }
         self.clients = Some(Availability::start(cluster));
         self.falsely_green = false;
+        if let Some((index, fault)) = round.node_fault {
+            let node = cluster.lab().nodes()[index].name();
+            self.report.add(&format!("faults of a node: {fault:?}"), 1);
+            cluster
+                .survive_node_fault(node, fault)
+                .with_context(|| format!("{fault:?} on {node}"))?;
+        }
         let command = round
             .command
             .map(|(host, command)| self.operator.start(&names[host], command));

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use khactl_tests::NodeFault;
 
 /// A round's faults last from 1 s up to this, which is longer than every timeout that detects one.
 const HOLD_SECONDS_MAX: usize = 25;
@@ -60,6 +61,14 @@ pub(crate) enum Kind {
     Reboot,
     /// All hosts but a lagging one are lost; it recovers the cluster, and new hosts join
     Recovery,
+    /// A node loses containerd's state, images, checkpoints, configuration, certificates or its Node object
+    NodeState,
+    /// A node's packet filter is flushed, VXLAN is blocked, or its path MTU shrinks
+    NodeNetwork,
+}
+
+impl Kind {
+    pub(crate) const OF_NODES: [Self; 2] = [Self::NodeState, Self::NodeNetwork];
 }
 
 /// What a host stores.
@@ -177,18 +186,37 @@ pub(crate) struct Round {
     pub(crate) command: Option<(usize, Command)>,
     /// A round with a recovery has nothing else.
     pub(crate) recovery: Option<Recovery>,
+    /// By the node's index. Such a round has nothing else either.
+    pub(crate) node_fault: Option<(usize, NodeFault)>,
 }
 
 /// The source of rounds. `dice(n)` returns a number below `n`.
 pub(crate) struct Schedule<D> {
     pub(crate) hosts: usize,
+    pub(crate) nodes: usize,
     pub(crate) kinds: Vec<Kind>,
     pub(crate) dice: D,
 }
 
 impl<D: FnMut(usize) -> usize> Schedule<D> {
     pub(crate) fn next_round(&mut self) -> Round {
-        if self.kinds.contains(&Kind::Recovery) && (self.dice)(self.kinds.len()) == 0 {
+        let of_nodes = self.enabled(&Kind::OF_NODES);
+        if of_nodes.is_empty() || (self.dice)(self.kinds.len()) >= of_nodes.len() {
+            return self.round_of_members(self.kinds.len() - of_nodes.len());
+        }
+        let fault = match self.pick(&of_nodes) {
+            Kind::NodeState => self.pick(&NodeFault::OF_STATE),
+            _ => self.pick(&NodeFault::OF_NETWORK),
+        };
+        Round {
+            node_fault: Some(((self.dice)(self.nodes), fault)),
+            ..Round::default()
+        }
+    }
+
+    /// `kinds` is the number of selected kinds that concern members.
+    fn round_of_members(&mut self, kinds: usize) -> Round {
+        if self.kinds.contains(&Kind::Recovery) && (self.dice)(kinds) == 0 {
             let recovery = Recovery {
                 survivor: (self.dice)(self.hosts),
                 lag: self.seconds(HOLD_SECONDS_MAX),
@@ -268,7 +296,7 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             victims,
             waves,
             command,
-            recovery: None,
+            ..Round::default()
         }
     }
 
@@ -314,7 +342,9 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             | Kind::Rotation
             | Kind::Restore
             | Kind::Reboot
-            | Kind::Recovery => {
+            | Kind::Recovery
+            | Kind::NodeState
+            | Kind::NodeNetwork => {
                 return None;
             }
         })
@@ -424,7 +454,12 @@ mod tests {
             usize::try_from(seed >> 40).unwrap() % sides
         };
         let kinds = kinds.to_vec();
-        let mut schedule = Schedule { hosts, kinds, dice };
+        let mut schedule = Schedule {
+            hosts,
+            nodes: 2,
+            kinds,
+            dice,
+        };
         (0..3000).map(|_| schedule.next_round()).collect()
     }
 
@@ -467,6 +502,20 @@ mod tests {
             _ => None,
         });
         assert_eq!(damage.collect::<BTreeSet<_>>().len(), PARTS.len() * 5);
+    }
+
+    #[test]
+    fn every_node_meets_every_fault_in_a_round_of_its_own() {
+        let mut met = BTreeSet::new();
+        for round in rounds(3, 3, &[Kind::NodeState, Kind::NodeNetwork, Kind::Recovery]) {
+            assert!(round.node_fault.is_some() != round.recovery.is_some());
+            assert!(round.waves.is_empty() && round.command.is_none());
+            met.extend(round.node_fault.map(|found| format!("{found:?}")));
+        }
+        assert_eq!(
+            met.len(),
+            2 * (NodeFault::OF_STATE.len() + NodeFault::OF_NETWORK.len())
+        );
     }
 
     #[test]

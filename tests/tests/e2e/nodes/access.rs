@@ -76,4 +76,9 @@ pub(super) fn remove_and_assert_revoked(cluster: &Cluster, node: &str) {
             .stderr
             .find("NotFound")
     });
+    let policy = cluster.object(&["validatingadmissionpolicy", super::identity::POLICY]);
+    assert!(
+        policy["spec"]["variables"].to_string().contains(node),
+        "{policy}"
+    );
 }

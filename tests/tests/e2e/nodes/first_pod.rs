@@ -19,6 +19,7 @@ fn long_init_leads_to_a_pod_with_either_network() {
     );
     khactl(&cluster, &init).ok();
     assert!(first_pod_address(&cluster).starts_with("10.244.0."));
+    the_host_is_protected(&cluster);
     a_taken_name_is_refused(&cluster);
     for host in ["n1", "cp1"] {
         cluster.khactl(host, &["reset", "--yes", "--force"]).ok();
@@ -67,6 +68,13 @@ fn first_pod_address(cluster: &Cluster) -> String {
     );
     cluster.step("the first Pod runs");
     kubectl(cluster, "get pods -o=jsonpath={..podIP}")
+}
+
+fn the_host_is_protected(cluster: &Cluster) {
+    let status = &cluster.object(&["node/cp1"])["status"];
+    let cpu = |part: &str| status[part]["cpu"].as_str().unwrap();
+    let cores: u32 = cpu("capacity").parse().unwrap();
+    assert_eq!(cpu("allocatable"), format!("{}m", cores * 1000 - 500));
 }
 
 fn a_taken_name_is_refused(cluster: &Cluster) {

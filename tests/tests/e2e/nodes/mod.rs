@@ -1,8 +1,11 @@
 //! Nodes that khactl runs, with real kubelets and containerd. `make bench-nodes` measures how long things take.
 
 mod access;
+mod components;
+mod configuration;
 mod first_pod;
 mod host_port;
+mod identity;
 mod joining;
 mod lifecycle;
 mod monitoring;
@@ -11,7 +14,7 @@ mod operations;
 
 use std::time::Duration;
 
-use khactl_tests::{Cluster, MayFail, Outcome, SOON, built_bundle, bundle_of};
+use khactl_tests::{Cluster, MayFail, NodeFault, Outcome, SOON, built_bundle, bundle_of};
 
 const NODES: [&str; 2] = ["n1", "n2"];
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "n1", "n2"];
@@ -28,6 +31,8 @@ fn bare_hosts_become_nodes_and_run_pods() {
     access::assert_confined(&cluster, "n1");
     joining::labels_and_taints_are_set(&cluster);
     monitoring::nodes_show_everywhere(&cluster);
+    components::logs_are_read_on_the_node(&cluster, "n1", "n2");
+    components::logs_are_read_on_the_node(&cluster, "cp1", "n2");
     network::carries_traffic(&cluster);
     host_port::answers_at_the_nodes_address(&cluster, "n2");
     network::a_killed_agent_restarts_no_container(&cluster);
@@ -89,11 +94,29 @@ fn long_dual_stack_nodes_are_added_to_a_cluster_and_outlive_its_hosts() {
     network::carries_traffic(&cluster);
     network::carries_ipv6(&cluster);
     network::status_reports_its_limits(&cluster);
-    operations::a_budget_pauses_a_rollout(&cluster, &sections);
+    operations::a_budget_holds_up_a_rollout(&cluster, &sections);
     operations::maintenance_drains_a_node(&cluster);
     network::api_servers_reach_extensions(&cluster, &["cp1"]);
     lifecycle::nodes_follow_a_restore_in_place(&cluster);
     lifecycle::nodes_follow_a_restore_on_a_clean_host(&cluster);
+}
+
+#[test]
+fn long_nodes_repair_themselves_and_a_removed_one_stays_out() {
+    let cluster = Cluster::boot_with_nodes("nodesheal", 1, 2, &built_bundle());
+    let sections = cluster.node_sections("controlPlane: none");
+    cluster.form_from(&(cluster.spec().yaml() + &sections));
+    cluster.join_nodes();
+    cluster.deploy_client_pods();
+    cluster.await_client_pods(&NODES);
+    components::logs_are_read_on_the_node(&cluster, "n1", "n2");
+    components::restarts_keep_the_containers(&cluster, "n1");
+    for fault in NodeFault::OF_NETWORK.into_iter().chain(NodeFault::OF_STATE) {
+        cluster.survive_node_fault("n2", fault).unwrap();
+    }
+    configuration::the_cpu_policy_changes(&cluster, &sections);
+    configuration::a_failing_kubelet_returns_to_the_old_one(&cluster, &sections);
+    identity::a_removed_node_stays_out_until_it_joins_again(&cluster, "n2", "n1");
 }
 
 /// Runs `khactl -o json` on cp1 with the words of a line.

@@ -74,7 +74,7 @@ pub(super) fn maintenance_drains_a_node(cluster: &Cluster) {
 }
 
 /// `sections` are those of the active spec, and end with `addons`.
-pub(super) fn a_budget_pauses_a_rollout(cluster: &Cluster, sections: &str) {
+pub(super) fn a_budget_holds_up_a_rollout(cluster: &Cluster, sections: &str) {
     let require = |replicas: u32| {
         let patch = serde_json::json!({"spec": {"minAvailable": replicas}});
         kubectl(
@@ -91,23 +91,23 @@ pub(super) fn a_budget_pauses_a_rollout(cluster: &Cluster, sections: &str) {
     cluster.apply_with(&format!(
         "{sections}    kubelet: {{config: {{maxPods: 77}}}}\n"
     ));
-    let paused = until(
-        "the rollout pauses, and status names the budget and the Pod",
-        ROLLING,
-        || {
-            let status = cluster.leaders_status()?;
-            let text = format!("{status:?}");
-            let named =
-                text.contains("web-budget") && pods.split(' ').any(|pod| text.contains(pod));
-            status
-                .operations
-                .into_iter()
-                .find(|found| named && found.kind == "node-rollout" && found.paused)
-        },
+    let status = until("status names the budget and the Pod", ROLLING, || {
+        let status = cluster.leaders_status()?;
+        let named = status.problems.iter().any(|found| {
+            found.code == "KHA4401"
+                && found.text.contains("web-budget")
+                && pods.split(' ').any(|pod| found.text.contains(pod))
+        });
+        named.then_some(status)
+    });
+    let mut operations = status.operations.iter();
+    assert!(
+        operations
+            .any(|found| found.kind == "node-rollout" && found.state == "running" && !found.paused),
+        "{status:?}"
     );
     assert_eq!(capacities(), "110 110");
     require(1);
-    khactl(cluster, &format!("operation resume {}", paused.id)).ok();
     until("both kubelets have the new limit", LONG, || {
         (capacities() == "77 77").then_some(())
     });

@@ -7,7 +7,7 @@ use khactl_tests::{Hosts, SOON, until};
 /// The components, to `pgrep -x`: the kernel keeps 15 characters of a name.
 const COMPONENTS: &str = "etcd|kube-apiserver|kube-controller|kube-scheduler|khavip";
 /// Ignored paths: the installation files that Ansible copies, and files that other software changes constantly.
-const NOT_OURS: [&str; 14] = [
+const NOT_OURS: [&str; 15] = [
     // All but khactl's.
     "/var/log/[!k]*",
     "/opt/khactl/release",
@@ -19,6 +19,8 @@ const NOT_OURS: [&str; 14] = [
     "/usr/share/man/man8/khanode*",
     "/etc/systemd/system/multi-user.target.wants/khanode.service",
     "/run/khactl/khanode.*",
+    // And the CPU weights of the slices.
+    "/usr/lib/systemd/system/*.slice.d",
     "/var/cache",
     "/var/lib/apt",
     "/var/lib/dpkg",

@@ -1,0 +1,60 @@
+//! `khactl logs` and `khactl restart` for the kubelet and containerd.
+
+use khactl_tests::{Cluster, SOON, until};
+
+use super::kubectl;
+
+const COMPONENTS: [&str; 2] = ["kubelet", "containerd"];
+
+pub(super) fn logs_are_read_on_the_node(cluster: &Cluster, node: &str, other: &str) {
+    for component in COMPONENTS {
+        let printed = cluster.run(node, "khactl", &["logs", component]).ok();
+        let file = cluster.sh(node, &format!("cat /var/log/khactl/{component}.log"));
+        let line = printed.lines().next().expect("a line");
+        assert!(!line.is_empty() && file.contains(line), "{printed}");
+    }
+    for verb in ["logs", "restart"] {
+        let refused = cluster.khactl(node, &[verb, "kubelet", "--host", other]);
+        assert!(refused.refused_with("KHA2020").advice.contains(other));
+    }
+}
+
+pub(super) fn restarts_keep_the_containers(cluster: &Cluster, node: &str) {
+    let pid_of = |name: &str| {
+        cluster
+            .host(node)
+            .processes_named(name)
+            .first()
+            .map(|found| found.pid)
+    };
+    // khactl moves replicas of CoreDNS to spread them over new nodes.
+    let pods =
+        format!("get pods -A --selector=k8s-app!=kube-dns --field-selector=spec.nodeName={node}");
+    let containers = || {
+        (
+            pid_of("tail"),
+            kubectl(cluster, &format!("{pods} -o=jsonpath={{..containerID}}")),
+        )
+    };
+    kubectl(
+        cluster,
+        "wait pods -A --selector=k8s-app!=kube-dns --for=condition=Ready",
+    );
+    let before = containers();
+    for component in COMPONENTS {
+        let old = until(&format!("{component} runs"), SOON, || pid_of(component));
+        cluster
+            .khactl(node, &["restart", component, "--host", node])
+            .ok();
+        assert!(
+            pid_of(component).is_some_and(|new| new != old),
+            "{component} has not restarted"
+        );
+        // The kubelet has then examined its containers.
+        cluster.runs_new_pod(node).unwrap();
+        assert_eq!(containers(), before, "after the restart of {component}");
+    }
+    cluster.step(&format!(
+        "the kubelet and containerd of {node} have restarted, and no container has"
+    ));
+}
