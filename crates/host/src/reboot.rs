@@ -1,5 +1,7 @@
 //! Reboots the host. The command has no default, so that an agent outside its systemd unit cannot reboot a machine.
 
+mod rpm;
+
 use std::io;
 use std::path::Path;
 use std::process::Stdio;
@@ -17,9 +19,9 @@ pub fn is_possible() -> bool {
     !command().trim().is_empty() && khactl_sys::boot::id().is_ok_and(|id| !id.is_empty())
 }
 
-/// Whether the operating system asks for a reboot.
+/// Whether the operating system asks for a reboot. It does not block, so an update by rpm shows only in a later call.
 pub fn is_required() -> bool {
-    Path::new("/run/reboot-required").exists()
+    Path::new("/run/reboot-required").exists() || rpm::needs_reboot()
 }
 
 /// Returns once the reboot has been requested.
