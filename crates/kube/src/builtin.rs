@@ -5,6 +5,7 @@ mod coredns;
 pub mod imported;
 mod kube_proxy;
 mod kubeadm;
+pub mod stored;
 
 #[cfg(test)]
 mod tests;
@@ -73,19 +74,27 @@ pub fn render(
 
 /// The images of the enabled add-ons.
 pub fn images(spec: &ClusterSpec) -> Vec<String> {
+    [COREDNS, KUBE_PROXY]
+        .into_iter()
+        .filter_map(|name| image_of(&addon_objects(name, spec)))
+        .collect()
+}
+
+/// The objects of [`COREDNS`] or [`KUBE_PROXY`] in a cluster without Nodes.
+fn addon_objects(name: &str, spec: &ClusterSpec) -> Vec<Value> {
     let inputs = Inputs {
         spec,
         ca_pem: "",
         nodes: 0,
     };
-    [COREDNS, KUBE_PROXY]
-        .into_iter()
-        .flat_map(|name| objects_of(name, &inputs))
-        .filter_map(|object| {
-            let image = object.pointer("/spec/template/spec/containers/0/image")?;
-            image.as_str().map(str::to_owned)
-        })
-        .collect()
+    objects_of(name, &inputs)
+}
+
+fn image_of(objects: &[Value]) -> Option<String> {
+    objects.iter().find_map(|object| {
+        let image = object.pointer("/spec/template/spec/containers/0/image")?;
+        image.as_str().map(str::to_owned)
+    })
 }
 
 fn objects_of(name: &str, inputs: &Inputs<'_>) -> Vec<Value> {

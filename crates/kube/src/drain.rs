@@ -17,6 +17,8 @@ const CORDONED: &str = "khactl.io/cordoned";
 const CORDON_DELAY_S: i64 = 5;
 /// Longer than the scheduler takes to notice a Node that was just uncordoned.
 const UNSCHEDULABLE_S: i64 = 15;
+/// The time that a kubelet needs after a Pod's grace period to unmount its volumes and delete it.
+const CLEANUP_S: i64 = 30;
 const DNS_PODS: &str = "/api/v1/namespaces/kube-system/pods?labelSelector=k8s-app%3Dkube-dns";
 
 /// A Node or a Pod.
@@ -37,8 +39,31 @@ struct Metadata {
     resource_version: String,
     annotations: BTreeMap<String, String>,
     owner_references: Vec<Value>,
+    finalizers: Vec<String>,
     creation_timestamp: Option<Time>,
+    /// The end of the grace period.
     deletion_timestamp: Option<Time>,
+}
+
+impl Metadata {
+    fn full_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Describes a Pod that is still Terminating after its grace period.
+    fn overdue(&self, now_s: i64) -> Option<String> {
+        let due_s = unix_seconds(Some(self.deletion_timestamp.as_ref()?));
+        let finalizer = self.finalizers.first();
+        (now_s - due_s >= CLEANUP_S).then(|| {
+            format!(
+                "the Pod {} is still Terminating after its grace period{}",
+                self.full_name(),
+                finalizer.map_or_else(String::new, |name| format!(
+                    ", and has the finalizer {name}"
+                ))
+            )
+        })
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -78,12 +103,19 @@ impl Object {
     }
 }
 
-/// What is left on a Node.
+/// What is left on a Node. The texts quote only names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Remaining {
+    /// The Pods that are yet to be evicted, or that a Ready Node is stopping.
     pub pods: usize,
-    /// Why one of them cannot be evicted. It quotes only names.
-    pub blocker: Option<String>,
+    /// Why one of them cannot be evicted.
+    pub refusal: Option<String>,
+    /// Describes one of them that is still Terminating after its grace period.
+    pub overdue: Option<String>,
+    /// If the Node is not Ready: all Pods that have to leave, as `NAMESPACE/NAME`. Only a working kubelet completes a deletion.
+    pub stranded: Vec<String>,
+    /// The kubelet has stopped reporting, or its Node is not Ready and no stranded Pod has any of its grace period left.
+    pub kubelet_down: bool,
 }
 
 fn node_path(name: &str) -> String {
@@ -108,26 +140,43 @@ pub async fn drain(api: &Api, name: &str, since_s: i64, now_s: i64) -> Result<Re
         set_cordon(api, &node, Some(now_s)).await?;
         now_s
     };
-    let mut pods: Vec<Object> = api
-        .list(&format!(
-            "/api/v1/pods?fieldSelector=spec.nodeName%3D{}",
-            escape(name)
-        ))
-        .await?;
-    pods.retain(|pod| pod.must_leave(cordoned_s));
-    for pod in pods {
-        if pod.metadata.deletion_timestamp.is_some() {
-            // Only a working kubelet completes a deletion.
-            remaining.pods += usize::from(node.condition("Ready", "True").is_some());
-            continue;
-        }
-        let blocker = evict(api, &pod.metadata).await?;
-        if blocker.is_none() || !is_stranded_dns(api, &pod.metadata, now_s).await? {
+    let ready = node.condition("Ready", "True").is_some();
+    let mut all_overdue = true;
+    for pod in to_leave(api, name, cordoned_s).await? {
+        let overdue = pod.overdue(now_s);
+        all_overdue &= overdue.is_some();
+        if pod.deletion_timestamp.is_none() {
+            let refusal = evict(api, &pod).await?;
+            if refusal.is_some() && is_unplaceable_dns(api, &pod, now_s).await? {
+                continue;
+            }
             remaining.pods += 1;
-            remaining.blocker = remaining.blocker.or(blocker);
+            remaining.refusal = remaining.refusal.or(refusal);
+        } else if ready {
+            remaining.pods += 1;
+            remaining.overdue = remaining.overdue.or(overdue);
         }
+        remaining.stranded.extend((!ready).then(|| pod.full_name()));
     }
+    remaining.kubelet_down = !remaining.stranded.is_empty()
+        && (all_overdue || node.condition("Ready", "Unknown").is_some());
     Ok(remaining)
+}
+
+/// The Pods that a drain of the Node would evict, as `NAMESPACE/NAME`.
+pub async fn pods_on(api: &Api, name: &str) -> Result<Vec<String>, ApiError> {
+    let pods = to_leave(api, name, i64::MAX).await?;
+    Ok(pods.iter().map(Metadata::full_name).collect())
+}
+
+async fn to_leave(api: &Api, name: &str, cordoned_s: i64) -> Result<Vec<Metadata>, ApiError> {
+    let path = format!(
+        "/api/v1/pods?fieldSelector=spec.nodeName%3D{}",
+        escape(name)
+    );
+    let pods: Vec<Object> = api.list(&path).await?;
+    let leaving = pods.into_iter().filter(|pod| pod.must_leave(cordoned_s));
+    Ok(leaving.map(|pod| pod.metadata).collect())
 }
 
 /// Uncordons the Nodes that khactl has cordoned, except those to `keep`.
@@ -189,7 +238,7 @@ fn budget(error: &ApiError) -> Option<String> {
 }
 
 /// Whether this is a CoreDNS Pod for which no other Node has room. It stays, because its budget would block the drain for ever.
-async fn is_stranded_dns(api: &Api, pod: &Metadata, now_s: i64) -> Result<bool, ApiError> {
+async fn is_unplaceable_dns(api: &Api, pod: &Metadata, now_s: i64) -> Result<bool, ApiError> {
     if pod.namespace != "kube-system" {
         return Ok(false);
     }
@@ -214,6 +263,49 @@ mod tests {
 
     fn list(items: &Value) -> Value {
         json!({"metadata": {}, "items": items})
+    }
+
+    fn cordoned(ready: &str) -> Value {
+        json!({"spec": {"unschedulable": true}, "status": {"conditions": [{"type": "Ready", "status": ready}]}})
+    }
+
+    #[tokio::test]
+    async fn a_terminating_pod_is_overdue_on_a_ready_node_and_stranded_on_another() {
+        let (api, server) = fake::start();
+        let pod = json!({"metadata": {"namespace": "db", "name": "pg-0", "deletionTimestamp": EPOCH, "finalizers": ["a.test/b"]}});
+        server
+            .lock()
+            .unwrap()
+            .put("/api/v1/pods", list(&json!([pod])));
+        let stopping = |overdue: Option<&str>| Remaining {
+            pods: 1,
+            overdue: overdue.map(str::to_owned),
+            ..Remaining::default()
+        };
+        let stranded = |kubelet_down| Remaining {
+            stranded: vec!["db/pg-0".to_owned()],
+            kubelet_down,
+            ..Remaining::default()
+        };
+        let text = "the Pod db/pg-0 is still Terminating after its grace period, and has the finalizer a.test/b";
+        for (ready, now_s, expected) in [
+            ("True", 29, stopping(None)),
+            ("True", 30, stopping(Some(text))),
+            ("False", 29, stranded(false)),
+            ("False", 30, stranded(true)),
+            ("Unknown", 0, stranded(true)),
+        ] {
+            server
+                .lock()
+                .unwrap()
+                .put("/api/v1/nodes/n1", cordoned(ready));
+            assert_eq!(
+                drain(&api, "n1", 0, now_s).await,
+                Ok(expected),
+                "{ready} {now_s}"
+            );
+        }
+        assert_eq!(pods_on(&api, "n1").await.unwrap(), ["db/pg-0"]);
     }
 
     #[test]
@@ -254,11 +346,8 @@ mod tests {
             let mut server = server.lock().unwrap();
             let pod = json!({"metadata": {"namespace": "kube-system", "name": "dns-a"}});
             let pending = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False", "lastTransitionTime": EPOCH}]}});
-            server.put("/api/v1/nodes/n1", json!({"spec": {"unschedulable": true}}));
-            server.put(
-                "/api/v1/pods",
-                list(&json!([pod, {"metadata": {"deletionTimestamp": EPOCH}}])),
-            );
+            server.put("/api/v1/nodes/n1", cordoned("True"));
+            server.put("/api/v1/pods", list(&json!([pod])));
             server.put(
                 "/api/v1/namespaces/kube-system/pods",
                 list(&json!([pod, pending])),
@@ -268,7 +357,7 @@ mod tests {
                 (429, "The disruption budget coredns needs more".to_owned()),
             );
         }
-        let blocker = drain(&api, "n1", 0, 1).await.unwrap().blocker.unwrap();
+        let blocker = drain(&api, "n1", 0, 1).await.unwrap().refusal.unwrap();
         assert!(
             blocker.contains("budget kube-system/coredns ")
                 && blocker.ends_with("Pod kube-system/dns-a"),

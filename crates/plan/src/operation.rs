@@ -9,6 +9,8 @@ pub mod conflicts;
 mod defrag;
 mod health;
 mod join;
+mod node_images;
+mod node_rejection;
 mod node_rollout;
 mod node_turns;
 mod reboot;
@@ -39,6 +41,7 @@ pub use bootstrap::{API_AT_VIP, CERTIFICATES, no_holder_message};
 pub use defrag::{SKIP, begin_defrag, check_defrag};
 pub use health::RestartVerdict;
 pub use join::{BUNDLE, VANISHED_MS};
+pub use node_images::lacking_images;
 pub use node_rollout::retry_node_rollout;
 pub use node_turns::awaits_first_report;
 pub use reboot::{RebootSelection, begin_reboot, confirm_reboot, reboot_targets};
@@ -303,7 +306,7 @@ pub(crate) fn restarts(cx: &ClusterCx<'_>) -> Vec<Step> {
 /// The next steps of a node rollout, of a reboot, and for the members in maintenance.
 pub(crate) fn drains(cx: &ClusterCx<'_>) -> Vec<Step> {
     let running = recorded(cx, &[OperationKind::NodeRollout, OperationKind::Reboot]);
-    let mut steps = vec![node_rollout::follow_spec(cx)];
+    let mut steps = vec![node_rollout::follow_spec(cx), node_rejection::end_turns(cx)];
     steps.extend(running.map(|run| next(cx, &run)));
     steps.push(roles::for_maintenance(cx));
     steps

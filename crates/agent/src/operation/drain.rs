@@ -5,7 +5,7 @@ use khactl_model::state::TurnCommand;
 use khactl_proto::v1;
 use std::time::Duration;
 
-use super::progress::{Progress, STEP_TIMEOUT};
+use super::progress::{Progress, STEP_TIMEOUT, WAITING_EVERY};
 use super::{LOG_TIMEOUT, ProgressSender, caught_up};
 use crate::error::AgentError;
 use crate::reconcile::workloads::drains::{self, DrainTimer, RETRY_INTERVAL};
@@ -39,7 +39,18 @@ pub(crate) async fn set_maintenance(
         return Ok(());
     }
     progress.begin("drain").await;
-    await_drained(member, name).await?;
+    let stranded = await_drained(member, name, &progress).await?;
+    if !stranded.is_empty() {
+        let found = drains::stranded(name, &stranded);
+        let advice = format!("{}. Until then it stays in maintenance", found.advice);
+        let context = format!("drain {name}");
+        return Err(AgentError::new(
+            codes::DRAIN_NODE_DOWN,
+            context,
+            found.text,
+            advice,
+        ));
+    }
     progress.finish("drain").await;
     if let Some(host) = member.cluster.state().hosts.get(name) {
         progress.begin("roles").await;
@@ -90,7 +101,12 @@ pub(crate) async fn set_maintenance(
 }
 
 /// Waits until a host in maintenance has no Pod left to evict. It evicts beside the leader, because only that reveals a refusal.
-pub(crate) async fn await_drained(member: &Member, name: &str) -> Result<(), AgentError> {
+/// Returns the Pods that remain because the host's kubelet is down.
+pub(super) async fn await_drained(
+    member: &Member,
+    name: &str,
+    progress: &Progress<'_>,
+) -> Result<Vec<String>, AgentError> {
     let context = format!("drain {name}");
     caught_up(&member.cluster, &context, LOG_TIMEOUT).await?;
     let deadline = khactl_sys::clock::boottime() + STEP_TIMEOUT;
@@ -98,6 +114,7 @@ pub(crate) async fn await_drained(member: &Member, name: &str) -> Result<(), Age
         "fix the cause and run the command again; the drain continues until `khactl maintenance end {name}`"
     );
     let mut timer = DrainTimer::default();
+    let mut report_at = khactl_sys::clock::boottime() + WAITING_EVERY;
     while member.cluster.state().runs_etcd() {
         let Some(since_ms) = member.cluster.state().nodes.maintenance.get(name).copied() else {
             let cause = format!("{name} is no longer in maintenance");
@@ -109,10 +126,15 @@ pub(crate) async fn await_drained(member: &Member, name: &str) -> Result<(), Age
             ));
         };
         let remaining = drains::evict(member, name, since_ms).await;
-        if remaining.pods == 0 {
+        if remaining.pods == 0 && remaining.stranded.is_empty() {
             break;
         }
-        if let Some(cause) = timer.blocked(remaining, time::boot_ms()) {
+        let blocked = timer.blocked(&remaining, time::boot_ms());
+        // A budget gets its time first, because the kubelet may only be restarting.
+        if remaining.kubelet_down && (remaining.pods == 0 || blocked.is_some()) {
+            return Ok(remaining.stranded);
+        }
+        if let Some(cause) = blocked {
             return Err(AgentError::new(
                 codes::DRAIN_BLOCKED,
                 context,
@@ -120,18 +142,19 @@ pub(crate) async fn await_drained(member: &Member, name: &str) -> Result<(), Age
                 advice,
             ));
         }
-        if khactl_sys::clock::boottime() >= deadline {
-            return Err(AgentError::new(
-                codes::STEP_TIMED_OUT,
-                context,
-                "some of its Pods have not terminated",
-                advice,
-            )
-            .timed_out());
+        let cause = remaining.overdue.or(remaining.refusal);
+        let cause = cause.unwrap_or_else(|| "some of its Pods have not terminated".to_owned());
+        let now = khactl_sys::clock::boottime();
+        if now >= deadline {
+            return Err(AgentError::new(codes::STEP_TIMED_OUT, context, cause, advice).timed_out());
+        }
+        if now >= report_at {
+            report_at = now + WAITING_EVERY;
+            progress.waiting("drain", &cause).await;
         }
         time::pause(RETRY_INTERVAL).await;
     }
-    Ok(())
+    Ok(Vec::new())
 }
 
 /// Keeps a command from returning before its hosts accept Pods again.

@@ -148,10 +148,11 @@ impl<'a> Follower<'a> {
                 self.progress.begin(&step).await;
                 let passed = |record: &Operation| {
                     let state = self.member.cluster.state();
+                    // A rollout that has paused itself ends turns whose work has failed.
                     ended(record)
                         || state
                             .node_turn(&name)
-                            .is_none_or(|turn| ends_at_start && turn.started)
+                            .map_or(record.note.is_empty(), |turn| ends_at_start && turn.started)
                 };
                 self.until(&step, passed).await?;
                 self.progress.finish(&step).await;
@@ -252,9 +253,19 @@ impl<'a> Follower<'a> {
             return "this host cannot reach a leader: a majority of the agents must be running and reach each other on 9443/tcp".to_owned();
         }
         let own = status.operations.iter().find(|known| known.id == self.id);
-        let reasons = own
-            .map(|own| &own.waiting)
+        let state = self.member.cluster.state();
+        let drain = status.problems.iter().find(|problem| {
+            matches!(
+                problem.code.as_str(),
+                codes::DRAIN_BLOCKED | codes::DRAIN_POD_TERMINATING
+            ) && state
+                .node_turn(&problem.host)
+                .is_some_and(|turn| turn.operation == self.id)
+        });
+        let reasons = drain
+            .map(|problem| &problem.text)
             .into_iter()
+            .chain(own.map(|own| &own.waiting))
             .chain([&status.waiting]);
         let known = reasons.into_iter().find(|why| !why.is_empty());
         known.map_or_else(

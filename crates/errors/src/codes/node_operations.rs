@@ -4,8 +4,8 @@ sections! {
     "KHA44xx: drains, reboots and node rollouts",
     "" {
         DRAIN_BLOCKED = "KHA4401",
-            "A host's Pods cannot be evicted, usually because of a disruption budget. The host stays in maintenance.",
-            "Make room for the Pod on another node, or change its budget. `khactl maintenance end HOST` cancels the drain.";
+            "A host's Pods cannot be evicted, usually because of a disruption budget. The host stays cordoned, and the drain keeps trying.",
+            "Make room for the Pod on another node, or change its budget. `khactl maintenance end HOST` or `khactl operation abort ID` cancels the drain.";
         REBOOT_UNSAFE = "KHA4402",
             "The reboot would endanger a quorum or the API, a host cannot be rebooted, or another operation is running.",
             "Fix the cause in the message, or name other hosts.";
@@ -21,5 +21,14 @@ sections! {
         NODE_ROLLOUT_REVERTED = "KHA4406",
             "A node reports another bundle or kubelet configuration than the one that it was updated to. No rollout begins for it.",
             "Find out what changed the node. `khactl maintenance begin HOST` and `khactl maintenance end HOST` let it be updated again.";
+        DRAIN_NODE_DOWN = "KHA4407",
+            "A drain cannot finish, because the Node is not Ready and its kubelet does not confirm that its Pods have stopped. The host stays in maintenance.",
+            "Bring the node back. If it is permanently lost, power it off and run `khactl remove HOST`, which lets StatefulSets replace the Pods.";
+        DRAIN_POD_TERMINATING = "KHA4408",
+            "A drain waits for a Pod that is still Terminating after its grace period, usually because of a finalizer or a volume that does not unmount.",
+            "`kubectl describe pod` and the kubelet's log show the cause. The drain continues when the Pod is gone.";
+        ADDON_AWAITS_IMAGES = "KHA4409",
+            "An add-on keeps its previous image until the nodes have imported the images of their new bundle.",
+            "Wait, or fix the node's problem. `khactl maintenance begin HOST` skips a node.";
     }
 }

@@ -8,6 +8,7 @@ use khactl_model::state::{ABORTED, ClusterState, NodeTurn, Operation};
 use khactl_model::status::Problem;
 
 use super::conflicts::{self, Wanted};
+use super::node_rejection::{self, REJECTED};
 use super::node_turns::{self, awaits_first_report};
 use super::rolling::READY_WITHIN_MS;
 use super::{Run, StepDef, TURN, Table, halt, record};
@@ -20,7 +21,7 @@ const KIND: OperationKind = OperationKind::NodeRollout;
 /// The parameter with the id of the configuration.
 const CONFIG: &str = "config";
 /// The shortest update. A Node's Ready condition may date from before the restart, and a kubelet revises it every ten seconds.
-const SETTLE_MS: u64 = 15_000;
+pub(super) const SETTLE_MS: u64 = 15_000;
 
 pub(super) static TABLE: Table = Table {
     recheck: true,
@@ -28,7 +29,7 @@ pub(super) static TABLE: Table = Table {
     steps: &[StepDef::unjournaled(TURN, turns).reversible()],
 };
 
-fn takes_part(cx: &ClusterCx<'_>, name: &str) -> bool {
+pub(super) fn takes_part(cx: &ClusterCx<'_>, name: &str) -> bool {
     has_kubelet(cx.spec, cx.state, name) && !cx.state.nodes.maintenance.contains_key(name)
 }
 
@@ -45,23 +46,24 @@ fn reporting<'a>(cx: &ClusterCx<'a>) -> Vec<(&'a str, &'a NodeReport)> {
 fn is_needed(cx: &ClusterCx<'_>, config: &str) -> bool {
     reporting(cx)
         .iter()
-        .any(|(name, report)| report.config_id != config && !was_updated(cx, name, config))
+        .any(|(name, report)| report.config_id != config && !was_updated(cx.state, name, config))
 }
 
-/// Whether the node's last turn updated it to `config`. Its reports then begin no rollout, because they may be false.
-fn was_updated(cx: &ClusterCx<'_>, name: &str, config: &str) -> bool {
-    let turn = cx.state.nodes.turns.get(name);
+/// Whether the node's last turn updated it to `config`. Its reports then begin no rollout, because they may be false. A rollout in
+/// which a node rejected `config` does not count: only an operator ends it.
+pub(super) fn was_updated(state: &ClusterState, name: &str, config: &str) -> bool {
+    let turn = state.nodes.turns.get(name);
     turn.filter(|turn| turn.is_finished_update())
-        .and_then(|turn| cx.state.operations.get(&turn.operation))
-        .is_some_and(|rollout| config_of(rollout) == config)
+        .and_then(|turn| state.operations.get(&turn.operation))
+        .is_some_and(|rollout| config_of(rollout) == config && !rollout.step_began(REJECTED))
 }
 
-fn config_of(rollout: &Operation) -> &str {
+pub(super) fn config_of(rollout: &Operation) -> &str {
     rollout.params.get(CONFIG).map_or("", String::as_str)
 }
 
 /// The configuration of the last rollout, if that was aborted.
-fn aborted(state: &ClusterState) -> Option<&str> {
+pub(super) fn aborted(state: &ClusterState) -> Option<&str> {
     let (_, last) = state.operation_of(KIND, "")?;
     last.step_began(ABORTED).then(|| config_of(last))
 }
@@ -91,6 +93,13 @@ pub(super) fn follow_spec(cx: &ClusterCx<'_>) -> Step {
             StepState::Failed,
             "by a newer spec".to_owned(),
         ),
+        // A node has only one turn in an operation.
+        Some((id, running)) if running.step_began(REJECTED) && !running.paused => record(
+            id,
+            "superseded",
+            StepState::Failed,
+            "by a new attempt".to_owned(),
+        ),
         None if is_needed(cx, config)
             && aborted(cx.state) != Some(config)
             && conflicts::blocker(cx.state, Wanted::Operation(KIND), None).is_none() =>
@@ -114,7 +123,8 @@ fn turns(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     };
     let current = cx.state.turns_in(id).filter(|(_, turn)| !turn.finished);
     let steps = current.map(|(name, turn)| proceed(cx, &config.id, name, turn));
-    node_turns::any(steps.chain([begin_next(cx, id, &config.id)]))
+    node_rejection::pause(cx, id, &config.id)
+        .then(|| node_turns::any(steps.chain([begin_next(cx, id, &config.id)])))
 }
 
 fn proceed(cx: &ClusterCx<'_>, config: &str, name: &str, turn: &NodeTurn) -> Step {
@@ -182,13 +192,20 @@ fn has_failed(cx: &ClusterCx<'_>, id: u64, config: &str, name: &str) -> bool {
 
 fn begin_next(cx: &ClusterCx<'_>, id: u64, config: &str) -> Step {
     let nodes = reporting(cx);
-    // An unhealthy node goes first, because this configuration may be its fix.
+    // A node that has rejected this configuration goes first, so that no other is drained in vain. An unhealthy one is next, because
+    // this configuration may be its fix.
     let next = nodes
         .iter()
         .filter(|(name, report)| {
             report.config_id != config && node_turns::turn_of(cx, id, name).is_none()
         })
-        .min_by_key(|(_, report)| (report.fetched_id != config, report.healthy));
+        .min_by_key(|(_, report)| {
+            (
+                report.fetched_id != config,
+                report.rejected_id != config,
+                report.healthy,
+            )
+        });
     let Some((name, report)) = next else {
         let unheard = cx
             .state
@@ -223,7 +240,7 @@ pub(super) fn problem(cx: &ClusterCx<'_>) -> Option<Problem> {
 fn reverted_problem(cx: &ClusterCx<'_>, config: &str) -> Option<Problem> {
     let (name, _) = reporting(cx)
         .into_iter()
-        .find(|(name, report)| report.config_id != config && was_updated(cx, name, config))?;
+        .find(|(name, report)| report.config_id != config && was_updated(cx.state, name, config))?;
     Some(Problem {
         code: codes::NODE_ROLLOUT_REVERTED.to_owned(),
         host: name.to_owned(),

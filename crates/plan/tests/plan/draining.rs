@@ -4,11 +4,11 @@ use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind as Kind, UpgradeCommand};
 use khactl_model::component::ComponentName::Etcd;
 use khactl_model::state::{OperationState, RecordCommand, TurnCommand};
-use khactl_plan::operation::{RebootSelection, abort, retry_node_rollout};
+use khactl_plan::operation::{RebootSelection, abort, lacking_images, retry_node_rollout};
 
 use crate::engine::begin;
 use crate::fake::FakeCluster;
-use crate::fake_nodes::BROKEN;
+use crate::fake_nodes::{BROKEN, REJECTED};
 use crate::repair::{problem_text, rounds};
 
 fn with_nodes(max_unavailable: u16) -> FakeCluster {
@@ -142,6 +142,188 @@ fn a_broken_configuration_stops_at_max_unavailable_and_a_correction_replaces_it(
         finish(&mut cluster);
         assert_eq!(cluster.nodes.running(correction), 3);
     }
+}
+
+/// The rollout is paused, because these nodes fail on its configuration.
+fn rejected_by(names: &[&str], limit: u16) -> FakeCluster {
+    let mut cluster = with_nodes(limit);
+    cluster.nodes.intolerant = names.iter().map(|name| (*name).to_owned()).collect();
+    cluster.nodes.configure(REJECTED);
+    // The first drains end together.
+    cluster.nodes.budget_blocks = true;
+    rounds(&mut cluster, 5);
+    cluster.nodes.budget_blocks = false;
+    rounds(&mut cluster, 30);
+    cluster
+}
+
+fn resume(cluster: &mut FakeCluster) {
+    let (operation, _) = cluster.state.running(Kind::NodeRollout).unwrap();
+    cluster.propose(Command::PauseOperation {
+        operation,
+        paused: false,
+    });
+}
+
+#[test]
+fn a_rejection_pauses_the_rollout_with_all_nodes_in_service_until_a_correction() {
+    for limit in [1, 2] {
+        let mut cluster = rejected_by(&["n1", "n2", "n3"], limit);
+        let text = problem_text(&cluster, codes::OPERATION_HALTED);
+        assert!(
+            text.contains("n1 failed") && text.contains("the kubelet exited"),
+            "{text}"
+        );
+        assert!(!text.contains("secret"), "{text}");
+        assert_eq!(problem_text(&cluster, codes::NODE_ROLLOUT_REVERTED), "");
+        assert_eq!(cluster.state.nodes.turns.len(), usize::from(limit));
+        assert!(
+            !["n1", "n2", "n3"]
+                .iter()
+                .any(|name| cluster.state.is_cordoned(name))
+        );
+        cluster.nodes.configure("second");
+        finish(&mut cluster);
+        assert_eq!(cluster.nodes.running("second"), 3);
+    }
+}
+
+#[test]
+fn each_resume_tries_the_rejecting_node_once_before_any_other() {
+    let mut cluster = rejected_by(&["n2"], 1);
+    resume(&mut cluster);
+    rounds(&mut cluster, 30);
+    assert!(problem_text(&cluster, codes::OPERATION_HALTED).contains("n2 failed"));
+    assert_eq!(
+        (
+            cluster.state.operations.len(),
+            cluster.nodes.running(REJECTED)
+        ),
+        (2, 1)
+    );
+    let mut skipped = cluster.clone();
+    skipped.set_maintenance("n2", true);
+    cluster.nodes.intolerant.clear();
+    for (mut cluster, updated) in [(skipped, 2), (cluster, 3)] {
+        resume(&mut cluster);
+        finish(&mut cluster);
+        assert_eq!(cluster.nodes.running(REJECTED), updated);
+    }
+}
+
+#[test]
+fn the_rejection_of_an_earlier_turn_or_configuration_pauses_nothing() {
+    let mut cluster = rejected_by(&["n1"], 1);
+    let mut corrected = cluster.clone();
+    corrected.nodes.configure("second");
+    cluster.nodes.intolerant.clear();
+    resume(&mut cluster);
+    for mut cluster in [cluster, corrected] {
+        cluster.run_until(|cluster| cluster.state.node_switches("n1"));
+        let (report, _) = cluster.nodes.facts.reports.get_mut("n1").unwrap();
+        (report.config_id, report.rejected_id) = ("first".to_owned(), REJECTED.to_owned());
+        cluster.wall_s +=
+            14 - (cluster.wall_ms() - cluster.state.nodes.turns["n1"].since_ms) / 1000;
+        assert_eq!(cluster.plan_cluster().effects, []);
+    }
+}
+
+#[test]
+fn a_blocked_drain_continues_without_an_operator() {
+    for kind in [Kind::NodeRollout, Kind::Reboot] {
+        let mut cluster = begin(kind, 2);
+        cluster.nodes.budget_blocks = true;
+        rounds(&mut cluster, 5);
+        cluster.wall_s += 3_600;
+        rounds(&mut cluster, 5);
+        assert!(problem_text(&cluster, codes::OPERATION_STALLED).contains("being evicted"));
+        cluster.nodes.budget_blocks = false;
+        finish(&mut cluster);
+        assert_eq!(cluster.state.operations[&1].state, OperationState::Done);
+    }
+}
+
+#[test]
+fn the_addons_wait_for_the_images_of_the_nodes_that_can_import_them() {
+    let mut all = with_nodes(1);
+    all.nodes.configure("second");
+    all.nodes.facts.since_ms = 1;
+    for (report, at_ms) in all.nodes.facts.reports.values_mut() {
+        (report.imported_id, *at_ms) = (Some("second".to_owned()), 60_000);
+    }
+    let cause = |change: &dyn Fn(&mut FakeCluster)| {
+        let mut cluster = all.clone();
+        change(&mut cluster);
+        lacking_images(
+            &cluster.spec,
+            &cluster.state,
+            &cluster.nodes.facts,
+            "second",
+            60_000,
+        )
+    };
+    let imports = |cluster: &mut FakeCluster, id: Option<&str>| {
+        cluster
+            .nodes
+            .facts
+            .reports
+            .get_mut("n2")
+            .unwrap()
+            .0
+            .imported_id = id.map(str::to_owned);
+    };
+    let hears = |cluster: &mut FakeCluster, names: &[&str], since_ms: u64| {
+        cluster.nodes.facts.since_ms = since_ms;
+        cluster
+            .nodes
+            .facts
+            .reports
+            .retain(|name, _| names.contains(&name.as_str()));
+    };
+    assert_eq!(cause(&|_| {}), None);
+    for id in [Some("first"), None] {
+        assert!(
+            cause(&|cluster| imports(cluster, id))
+                .unwrap()
+                .contains("n2")
+        );
+        let skipped = cause(&|cluster| {
+            imports(cluster, id);
+            cluster.set_maintenance("n2", true);
+        });
+        assert_eq!(skipped, None);
+    }
+    for (names, since_ms, waits) in [
+        (&["n1", "n2"][..], 1, false),
+        (&["n1", "n2"], 50_000, true),
+        (&["n1", "n2"], 0, true),
+        (&["n1"], 1, true),
+        (&["n1", "n2", "n3"], 50_000, false),
+    ] {
+        let found = cause(&|cluster| hears(cluster, names, since_ms));
+        assert_eq!(found.is_some(), waits, "{names:?} {since_ms}");
+    }
+}
+
+#[test]
+fn older_node_agents_hold_the_addons_until_their_rollout_ends() {
+    let waits = |cluster: &FakeCluster| {
+        let facts = &cluster.nodes.facts;
+        lacking_images(
+            &cluster.spec,
+            &cluster.state,
+            facts,
+            "second",
+            cluster.now_ms,
+        )
+        .is_some()
+    };
+    let mut cluster = begin(Kind::NodeRollout, 2);
+    assert!(waits(&cluster));
+    let mut aborted = cluster.clone();
+    aborted.propose(abort(&aborted.state, 1, "test"));
+    finish(&mut cluster);
+    assert!(!waits(&cluster) && !waits(&aborted));
 }
 
 #[test]

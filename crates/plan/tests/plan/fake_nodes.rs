@@ -1,10 +1,11 @@
 //! The fake cluster's node agents, drains and reboots.
 
-use khactl_errors::codes;
+use khactl_errors::{Phrase, Quoted, codes};
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName::{Etcd, Khavip};
 use khactl_model::nodes::{NodeConfig, NodeFacts, NodeObject, NodeReport};
 use khactl_model::state::{NodeRecord, TurnCommand};
+use khactl_model::status::Problem;
 use khactl_plan::operation::{RebootSelection, RestartVerdict, begin_reboot, confirm_reboot};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,8 @@ use crate::fake::{FakeCluster, parse};
 
 /// A configuration with which no kubelet becomes healthy.
 pub(crate) const BROKEN: &str = "broken";
+/// A configuration on which only [`FakeNodes::intolerant`] nodes fail.
+pub(crate) const REJECTED: &str = "rejected";
 
 #[derive(Clone, Default)]
 pub(crate) struct FakeNodes {
@@ -25,6 +28,10 @@ pub(crate) struct FakeNodes {
     pub(crate) silent: BTreeSet<String>,
     /// Their Nodes are not Ready, although their agents report them as healthy.
     pub(crate) not_ready: BTreeSet<String>,
+    /// They fail on the configuration [`REJECTED`], and return to their previous one.
+    pub(crate) intolerant: BTreeSet<String>,
+    /// They report that they have rejected it.
+    pub(crate) rejecting: BTreeSet<String>,
     /// No drain completes.
     pub(crate) budget_blocks: bool,
     /// The members' reboot command has no effect.
@@ -122,9 +129,13 @@ impl FakeCluster {
                     if self.wall_ms() - turn.since_ms < 15_000 {
                         self.wall_s += 15;
                     }
-                    self.nodes
-                        .configs
-                        .insert(name, self.nodes.facts.config.clone().unwrap().id);
+                    let id = self.nodes.facts.config.clone().unwrap().id;
+                    if id == REJECTED && self.nodes.intolerant.contains(&name) {
+                        self.nodes.rejecting.insert(name);
+                    } else {
+                        self.nodes.rejecting.remove(&name);
+                        self.nodes.configs.insert(name, id);
+                    }
                 } else if turn.reboot_from == Some(self.nodes.boot_id(&name)) {
                     self.obey_reboot(name);
                 }
@@ -174,7 +185,7 @@ impl FakeCluster {
                 boot_id: boot_id.clone(),
                 ..NodeObject::default()
             };
-            let report = NodeReport {
+            let mut report = NodeReport {
                 boot_id,
                 reboot_required: self.nodes.reboot_required.contains(&name),
                 can_reboot: true,
@@ -183,6 +194,19 @@ impl FakeCluster {
                 healthy,
                 ..NodeReport::default()
             };
+            if self.nodes.rejecting.contains(&name) {
+                REJECTED.clone_into(&mut report.rejected_id);
+                report.problems.push(Problem {
+                    code: codes::NODE_HOST_CONFIG_REJECTED.to_owned(),
+                    host: name.clone(),
+                    subject: String::new(),
+                    text: format!(
+                        "the kubelet exited: {}",
+                        Quoted::new(Phrase::PortInUse, "secret")
+                    ),
+                    advice: String::new(),
+                });
+            }
             self.nodes
                 .facts
                 .objects

@@ -39,9 +39,7 @@ pub(super) async fn run(
 
     // The kubelet outlives its agent, so a silent node may still run Pods.
     if !request.force && is_running(&cluster.state()) {
-        progress.begin("drain").await;
-        pods::drain(member, actor, name).await?;
-        progress.finish("drain").await;
+        pods::drain(member, actor, name, progress).await?;
     }
 
     progress.begin("stop").await;
@@ -63,6 +61,9 @@ pub(super) async fn run(
             "{name} has not confirmed that it stopped, so its containers may run until you power it off or run `khactl reset --force` on it"
         );
         progress.warn("stop", &text).await;
+        if request.force {
+            pods::warn_of_undrained(member, name, "stop", progress).await;
+        }
     }
     progress.finish("stop").await;
 

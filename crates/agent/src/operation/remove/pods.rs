@@ -9,11 +9,15 @@ use super::RemovalRequest;
 use crate::error::AgentError;
 use crate::operation::drain::await_drained;
 use crate::operation::progress::Progress;
+use crate::pki::api_client::api;
+use crate::reconcile::workloads::drains::list_pods;
 use crate::state::member::Member;
 use crate::status::cluster_status;
 
 /// `--force` cannot skip a member's drain, because every removal from three healthy members needs that flag.
 const FORCED_DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
+/// A removal without a drain must not depend on the Kubernetes API.
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl RemovalRequest {
     /// Starts a member's removal, after a drain if khactl runs its kubelet.
@@ -43,11 +47,11 @@ impl RemovalRequest {
                 "{name} is silent and is not drained, so its containers may run until it is reset or powered off"
             );
             progress.warn("check", &text).await;
+            warn_of_undrained(member, name, "check", progress).await;
             return self.submit(member, actor).await;
         }
         progress.finish("check").await;
-        progress.begin("drain").await;
-        let draining = Box::pin(drain(member, actor, name));
+        let draining = Box::pin(drain(member, actor, name, progress));
         if self.force {
             match tokio::time::timeout(FORCED_DRAIN_TIMEOUT, draining).await {
                 Ok(Ok(())) => {}
@@ -57,12 +61,12 @@ impl RemovalRequest {
                         "the drain of {name} is incomplete; the removal stops its remaining Pods"
                     );
                     progress.warn("drain", &text).await;
+                    progress.finish("drain").await;
                 }
             }
         } else {
             draining.await?;
         }
-        progress.finish("drain").await;
         progress.begin("check").await;
         self.submit(member, actor)
             .await
@@ -70,18 +74,62 @@ impl RemovalRequest {
     }
 }
 
-/// Puts the host into maintenance, which its removal ends, and waits until it has no Pod left to evict.
-pub(super) async fn drain(member: &Member, actor: &str, name: &str) -> Result<(), AgentError> {
+/// Puts the host into maintenance, which its removal ends, and waits until it has no Pod left to evict. If its kubelet is down, the
+/// step ends with a warning instead.
+pub(super) async fn drain(
+    member: &Member,
+    actor: &str,
+    name: &str,
+    progress: &Progress<'_>,
+) -> Result<(), AgentError> {
+    progress.begin("drain").await;
     let mark = TurnCommand::SetMaintenance {
         name: name.to_owned(),
         active: true,
     };
     member.cluster.propose(actor, mark.into()).await?;
-    await_drained(member, name).await.map_err(|error| {
-        let advice = "fix the cause and run the command again, or add `--force` to proceed anyway"
-            .to_owned();
-        with_way_back(AgentError { advice, ..error }, name)
-    })
+    let stranded = await_drained(member, name, progress)
+        .await
+        .map_err(|error| {
+            let advice =
+                "fix the cause and run the command again, or add `--force` to proceed anyway"
+                    .to_owned();
+            with_way_back(AgentError { advice, ..error }, name)
+        })?;
+    if stranded.is_empty() {
+        progress.finish("drain").await;
+    } else {
+        progress
+            .warn("drain", &may_run_twice(name, &stranded))
+            .await;
+    }
+    Ok(())
+}
+
+/// Names the Pods of a host that is removed without a drain and has not stopped them, if the API answers.
+pub(super) async fn warn_of_undrained(
+    member: &Member,
+    name: &str,
+    step: &str,
+    progress: &Progress<'_>,
+) {
+    let list = async {
+        khactl_kube::drain::pods_on(&api(member).await.ok()?, name)
+            .await
+            .ok()
+    };
+    if let Ok(Some(pods)) = tokio::time::timeout(LIST_TIMEOUT, Box::pin(list)).await
+        && !pods.is_empty()
+    {
+        progress.warn(step, &may_run_twice(name, &pods)).await;
+    }
+}
+
+fn may_run_twice(name: &str, pods: &[String]) -> String {
+    format!(
+        "{name} has not stopped these Pods: {}. The removal lets Kubernetes replace them, so stateful Pods may run twice unless {name} is powered off",
+        list_pods(pods)
+    )
 }
 
 fn with_way_back(error: AgentError, name: &str) -> AgentError {

@@ -1,14 +1,17 @@
 //! Renders the add-ons and kubeadm's objects from the spec, and stores them as sets when they differ.
 
 use khactl_errors::codes;
-use khactl_kube::builtin::{COREDNS, Inputs, KUBE_PROXY, KUBEADM, render};
+use khactl_kube::builtin::{COREDNS, Inputs, KUBE_PROXY, KUBEADM, render, stored};
+use khactl_kube::manifest::unpack;
 use khactl_kube::node;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::Key;
 use khactl_model::status::Problem;
+use khactl_plan::operation::lacking_images;
 use std::time::Duration;
 
 use super::{actor, changed, checks, revisions};
+use crate::bundle;
 use crate::error::AgentError;
 use crate::pki::api_client::api;
 use crate::pki::issue;
@@ -16,12 +19,13 @@ use crate::state::cluster::Cluster;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::manifests;
 use crate::state::member::Member;
+use crate::time;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(member: &Member) {
     let mut current = CurrentSpec::default();
-    let mut stored = None;
+    let mut rendered_from = None;
     loop {
         let seen = revisions(&member.cluster);
         let mut delay = POLL_INTERVAL;
@@ -40,8 +44,8 @@ pub(super) async fn run(member: &Member) {
                 delay = checks::survey_interval(count);
             }
             let inputs = Some((seen, nodes.map(|count| count.min(2))));
-            if stored != inputs && store_all(member, &spec, nodes).await {
-                stored = inputs;
+            if rendered_from != inputs && store_all(member, &spec, nodes).await {
+                rendered_from = inputs;
             }
         }
         let _ = tokio::time::timeout(delay, changed(&member.cluster, seen)).await;
@@ -54,20 +58,24 @@ async fn count_nodes(member: &Member) -> Option<usize> {
     Some(nodes.iter().filter(|node| node.counts_for_spread()).count())
 }
 
-/// Returns whether every set was stored.
+/// Returns whether every set was stored as the spec describes it.
 async fn store_all(member: &Member, spec: &ClusterSpec, nodes: Option<usize>) -> bool {
     let (mut problems, mut advisories) = (Vec::new(), Vec::new());
+    let mut waits = false;
     for name in [KUBEADM, KUBE_PROXY, COREDNS] {
         let exists = member.cluster.state().manifests.sets.contains_key(name);
         // Without the number of Nodes a stored CoreDNS would lose its spread, and restart.
         if (name == KUBEADM && !exists) || (name == COREDNS && exists && nodes.is_none()) {
             continue;
         }
+        let (spec, waiting) = adjust(member, name, spec).await;
+        waits |= waiting.is_some();
+        advisories.extend(waiting);
         match store(
             &member.cluster,
             &actor(&member.cluster.record),
             name,
-            spec,
+            &spec,
             nodes.unwrap_or(0),
         )
         .await
@@ -82,12 +90,56 @@ async fn store_all(member: &Member, spec: &ClusterSpec, nodes: Option<usize>) ->
             }),
         }
     }
-    let complete = problems.is_empty();
+    let complete = problems.is_empty() && !waits;
     member.workloads.leader.send_modify(|view| {
         view.problems.insert("builtin", problems);
         view.advisories.insert("builtin", advisories);
     });
     complete
+}
+
+/// The spec to render a set from, and an advisory if that keeps the set's present image.
+async fn adjust(member: &Member, name: &str, spec: &ClusterSpec) -> (ClusterSpec, Option<Problem>) {
+    let bytes = {
+        let state = member.cluster.state();
+        let set = state.manifests.sets.get(name);
+        set.and_then(|set| manifests::open(&member.cluster, name, set).ok())
+    };
+    let objects = bytes
+        .and_then(|bytes| unpack(bytes).ok())
+        .unwrap_or_default();
+    let (mut adjusted, mut advisory) = (spec.clone(), None);
+    if stored::changes_image(name, spec, &objects)
+        && let Some(cause) = awaited_images(member, spec).await
+    {
+        stored::keep_image(name, &mut adjusted, &objects);
+        advisory = Some(Problem {
+            code: codes::ADDON_AWAITS_IMAGES.to_owned(),
+            host: String::new(),
+            subject: name.to_owned(),
+            text: format!(
+                "{name} keeps its previous image until the nodes have their bundle's images: {cause}"
+            ),
+            advice: "it continues by itself; `khactl maintenance begin HOST` skips a node"
+                .to_owned(),
+        });
+    }
+    if name == KUBE_PROXY {
+        stored::pin_proxy_mode(&mut adjusted, &objects);
+    }
+    (adjusted, advisory)
+}
+
+/// Why the nodes may lack the images of the spec's node bundle.
+async fn awaited_images(member: &Member, spec: &ClusterSpec) -> Option<String> {
+    // The configuration in the leader's facts may still be that of the previous spec.
+    let Some((digest, manifest)) = bundle::nodes::digest(&spec.nodes.as_ref()?.bundle).await else {
+        return Some("the leader does not have the node bundle yet".to_owned());
+    };
+    manifest.images().next()?;
+    let config = khactl_plan::nodes::config(spec, &digest, &manifest.kubernetes);
+    let (state, facts) = (member.cluster.state(), member.nodes.borrow());
+    lacking_images(spec, &state, &facts, &config.id, time::boot_ms())
 }
 
 /// Renders one set and stores it if it differs. Returns an advisory if a user's set declares some of its objects.

@@ -1,9 +1,10 @@
 //! On the leader: cordons and drains the hosts that have a turn or are in maintenance, and uncordons them afterwards.
 
+use khactl_errors::codes;
 use khactl_kube::ApiError;
 use khactl_kube::drain::{self, Remaining};
-use khactl_model::command::Command;
 use khactl_model::state::{ClusterState, TurnCommand};
+use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,10 +13,13 @@ use crate::state::member::Member;
 use crate::time;
 
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A blocked drain may last for hours.
+const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 /// A restore can bring a cordon back, and an operator can remove one.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// A budget also refuses evictions while the replacement of the last Pod starts.
 const BLOCKED_MS: u64 = 120_000;
+const NAMES_MAX: usize = 20;
 
 /// Tells a blocked drain from a slow one.
 #[derive(Debug, Default)]
@@ -25,15 +29,68 @@ pub(crate) struct DrainTimer {
 }
 
 impl DrainTimer {
-    /// The blocker, once no Pod has left for [`BLOCKED_MS`].
-    pub(crate) fn blocked(&mut self, remaining: Remaining, now_ms: u64) -> Option<String> {
+    /// The refusal, once no Pod has left for [`BLOCKED_MS`].
+    pub(crate) fn blocked(&mut self, remaining: &Remaining, now_ms: u64) -> Option<String> {
         self.unchanged
-            .take_if(|(pods, _)| *pods != remaining.pods || remaining.blocker.is_none());
+            .take_if(|(pods, _)| *pods != remaining.pods || remaining.refusal.is_none());
         let (_, since_ms) = *self.unchanged.get_or_insert((remaining.pods, now_ms));
         remaining
-            .blocker
+            .refusal
+            .clone()
             .filter(|_| now_ms.saturating_sub(since_ms) >= BLOCKED_MS)
     }
+}
+
+/// The first names, and the number of the others.
+pub(crate) fn list_pods(pods: &[String]) -> String {
+    let (named, others) = pods.split_at(pods.len().min(NAMES_MAX));
+    match others.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+/// The problem of a drain that only the return or the removal of its node can finish.
+pub(crate) fn stranded(name: &str, pods: &[String]) -> Problem {
+    Problem {
+        code: codes::DRAIN_NODE_DOWN.to_owned(),
+        host: name.to_owned(),
+        subject: String::new(),
+        text: format!(
+            "{name} is not Ready, so these Pods remain on it, and may still be running: {}",
+            list_pods(pods)
+        ),
+        advice: format!(
+            "bring {name} back; if it is permanently lost, power it off and run `khactl remove {name}`, which lets StatefulSets replace their Pods"
+        ),
+    }
+}
+
+/// Why a drain does not finish, given the result of [`DrainTimer::blocked`].
+fn obstacle(name: &str, remaining: Remaining, blocked: Option<String>) -> Option<Problem> {
+    let (code, cause, advice) = match (blocked, remaining.overdue) {
+        (Some(cause), _) => (
+            codes::DRAIN_BLOCKED,
+            cause,
+            "make room for the Pod on another node, or change its budget",
+        ),
+        (None, Some(cause)) => (
+            codes::DRAIN_POD_TERMINATING,
+            cause,
+            "`kubectl describe pod` and the kubelet's log show why",
+        ),
+        (None, None) => {
+            return (remaining.kubelet_down && remaining.pods == 0)
+                .then(|| stranded(name, &remaining.stranded));
+        }
+    };
+    Some(Problem {
+        code: code.to_owned(),
+        host: name.to_owned(),
+        subject: String::new(),
+        text: format!("{name} cannot be drained: {cause}"),
+        advice: format!("{advice}; the drain keeps trying"),
+    })
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,25 +137,43 @@ pub(super) async fn run(member: &Member) {
     let mut timers: BTreeMap<String, DrainTimer> = BTreeMap::new();
     loop {
         let wanted = cordons(&cluster.state());
-        timers.retain(|name, _| {
-            wanted
-                .get(name)
-                .is_some_and(|cordon| cordon.awaited_by.is_some())
-        });
+        timers.retain(|name, _| wanted.get(name).is_some_and(|cordon| cordon.evicts));
         // This comes first, so that evicted Pods can move to the node whose turn has just ended.
-        let uncordoned = uncordon(member).await;
-        let mut settled = uncordoned || cluster.state().nodes.is_empty();
-        for (name, cordon) in &wanted {
-            if cordon.evicts {
-                settled &= advance(
-                    member,
-                    name,
-                    *cordon,
-                    timers.entry(name.clone()).or_default(),
-                )
-                .await;
+        let settled = uncordon(member).await || cluster.state().nodes.is_empty();
+        let mut interval = if settled {
+            IDLE_INTERVAL
+        } else {
+            RETRY_INTERVAL
+        };
+        let (mut problems, mut advisories) = (Vec::new(), Vec::new());
+        for (name, cordon) in wanted.iter().filter(|(_, cordon)| cordon.evicts) {
+            let remaining = evict(member, name, cordon.since_ms).await;
+            let timer = timers.entry(name.clone()).or_default();
+            let blocked = timer.blocked(&remaining, time::boot_ms());
+            // A turn does not wait for stranded Pods, because its update or reboot may be what repairs their kubelet.
+            if let Some(operation) = cordon.awaited_by.filter(|_| remaining.pods == 0) {
+                if !report_drained(member, operation, name).await {
+                    interval = RETRY_INTERVAL;
+                }
+                continue;
             }
+            if blocked.is_some() || remaining.overdue.is_some() {
+                interval = interval.min(BLOCKED_INTERVAL);
+            } else if remaining.pods > 0 {
+                interval = RETRY_INTERVAL;
+            }
+            // A host in maintenance holds up no operation.
+            let list = if cordon.awaited_by.is_some() {
+                &mut problems
+            } else {
+                &mut advisories
+            };
+            list.extend(obstacle(name, remaining, blocked));
         }
+        member.workloads.leader.send_modify(|view| {
+            view.problems.insert("drains", problems);
+            view.advisories.insert("drains", advisories);
+        });
         let changed = async {
             while cordons(&cluster.state()) == wanted {
                 if applied.changed().await.is_err() {
@@ -106,41 +181,20 @@ pub(super) async fn run(member: &Member) {
                 }
             }
         };
-        let _ = tokio::time::timeout(
-            if settled {
-                IDLE_INTERVAL
-            } else {
-                RETRY_INTERVAL
-            },
-            changed,
-        )
-        .await;
+        let _ = tokio::time::timeout(interval, changed).await;
     }
 }
 
-/// Takes one pass of a drain, and tells its operation the outcome. False if another pass is due.
-async fn advance(member: &Member, name: &str, cordon: Cordon, timer: &mut DrainTimer) -> bool {
-    let remaining = evict(member, name, cordon.since_ms).await;
-    let Some(operation) = cordon.awaited_by else {
-        return remaining.pods == 0;
-    };
-    let command: Command = if remaining.pods == 0 {
-        TurnCommand::Drained {
-            operation,
-            name: name.to_owned(),
-        }
-        .into()
-    } else if let Some(cause) = timer.blocked(remaining, time::boot_ms()) {
-        Command::HaltOperation {
-            operation,
-            step: String::new(),
-            why: format!("{name} cannot be drained: {cause}"),
-        }
-    } else {
-        return false;
-    };
+/// False if the entry was not committed.
+async fn report_drained(member: &Member, operation: u64, name: &str) -> bool {
+    let name = name.to_owned();
+    let command = TurnCommand::Drained { operation, name };
     let actor = super::actor(&member.cluster.record);
-    member.cluster.propose_here(&actor, command).await.is_ok()
+    member
+        .cluster
+        .propose_here(&actor, command.into())
+        .await
+        .is_ok()
 }
 
 /// One pass of a drain. A failed call counts as a Pod that cannot be evicted, without the API's own text.
@@ -157,7 +211,8 @@ pub(crate) async fn evict(member: &Member, name: &str, since_ms: i64) -> Remaini
     };
     Remaining {
         pods: 1,
-        blocker: Some(cause),
+        refusal: Some(cause),
+        ..Remaining::default()
     }
 }
 
@@ -182,6 +237,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_long_list_of_pods_is_cut() {
+        let pods: Vec<String> = (0..23).map(|index| format!("a/{index}")).collect();
+        assert_eq!(list_pods(&pods[..2]), "a/0, a/1");
+        assert!(list_pods(&pods).ends_with("a/18, a/19 and 3 more"));
+    }
+
+    #[test]
     fn a_drain_is_blocked_only_after_refusals_without_progress() {
         let mut timer = DrainTimer::default();
         for (now_s, pods, refused, blocked) in [
@@ -194,10 +256,11 @@ mod tests {
         ] {
             let remaining = Remaining {
                 pods,
-                blocker: refused.then(String::new),
+                refusal: refused.then(String::new),
+                ..Remaining::default()
             };
             assert_eq!(
-                timer.blocked(remaining, now_s * 1000).is_some(),
+                timer.blocked(&remaining, now_s * 1000).is_some(),
                 blocked,
                 "{now_s}"
             );

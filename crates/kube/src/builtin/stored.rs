@@ -1,0 +1,112 @@
+//! Adjusts the spec from which an add-on is rendered to the objects that its set already has.
+
+use khactl_model::spec::ClusterSpec;
+use serde_json::Value;
+
+use super::{COREDNS, KUBE_PROXY, addon_objects, image_of};
+
+/// What kube-proxy uses on Linux when its configuration names no mode. Kubernetes is going to change that default.
+const PROXY_MODE: &str = "iptables";
+
+/// Whether the spec asks for another image than the stored set has.
+pub fn changes_image(name: &str, spec: &ClusterSpec, stored: &[Value]) -> bool {
+    let images = image_of(stored).zip(image_of(&addon_objects(name, spec)));
+    images.is_some_and(|(present, wanted)| present != wanted)
+}
+
+/// Pins the add-on to the image of its stored set. Its other settings still follow the spec.
+pub fn keep_image(name: &str, spec: &mut ClusterSpec, stored: &[Value]) {
+    match (name, &mut spec.addons.coredns, &mut spec.addons.kube_proxy) {
+        (COREDNS, Some(addon), _) => addon.image = image_of(stored),
+        (KUBE_PROXY, _, Some(addon)) => addon.image = image_of(stored),
+        _ => {}
+    }
+}
+
+/// Names kube-proxy's mode if the spec leaves it open. A stored set without one gets it when its Pods restart for another reason.
+pub fn pin_proxy_mode(spec: &mut ClusterSpec, stored: &[Value]) {
+    let open = addon_objects(KUBE_PROXY, spec);
+    let mut of_pods = stored
+        .iter()
+        .filter(|object| object["kind"] == "ConfigMap" || object["kind"] == "DaemonSet");
+    let is_unchanged = !stored.is_empty() && of_pods.all(|object| open.contains(object));
+    if let Some(addon) = spec.addons.kube_proxy.as_mut().filter(|_| !is_unchanged)
+        && addon.config.get("mode").is_none_or(|mode| mode == "")
+    {
+        addon.config.insert("mode".to_owned(), PROXY_MODE.into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use khactl_model::manifests::Manifests;
+
+    use super::*;
+    use crate::builtin::{Inputs, render};
+    use crate::fixtures;
+    use crate::manifest::unpack;
+
+    fn spec(version: &str, control_plane: &str, rest: &str) -> ClusterSpec {
+        ClusterSpec::clone(&fixtures::spec(version, control_plane, rest))
+    }
+
+    fn store(name: &str, spec: &ClusterSpec) -> Vec<Value> {
+        let inputs = Inputs {
+            spec,
+            ca_pem: "CA",
+            nodes: 2,
+        };
+        unpack(
+            render(name, &inputs, &Manifests::default())
+                .unwrap()
+                .package
+                .bytes,
+        )
+        .unwrap()
+    }
+
+    #[test]
+    fn a_kept_image_holds_back_no_other_setting() {
+        let both = "addons: {coredns: {}, kubeProxy: {}}";
+        let changed = "addons: {coredns: {replicas: 3}, kubeProxy: {config: {mode: nftables}}}";
+        for name in [COREDNS, KUBE_PROXY] {
+            let stored = store(name, &spec("v1.32.1", "", both));
+            let mut next = spec("v1.34.3", "", changed);
+            assert!(changes_image(name, &next, &stored), "{name}");
+            assert!(!changes_image(name, &next, &[]));
+            assert!(!changes_image(name, &spec("v1.34.3", "", ""), &stored));
+            keep_image(name, &mut next, &stored);
+            assert_eq!(
+                store(name, &next),
+                store(name, &spec("v1.32.1", "", changed))
+            );
+        }
+    }
+
+    #[test]
+    fn the_mode_is_written_only_when_the_pods_start_or_restart_anyway() {
+        let proxy = |version: &str, config: &str| {
+            spec(
+                version,
+                "",
+                &format!("addons: {{kubeProxy: {{config: {config}}}}}"),
+            )
+        };
+        let pinned = |mut spec: ClusterSpec, stored: &[Value]| {
+            pin_proxy_mode(&mut spec, stored);
+            store(KUBE_PROXY, &spec)
+        };
+        let explicit = store(KUBE_PROXY, &proxy("v1.34.3", "{mode: iptables}"));
+        for config in ["{}", "{mode: ''}"] {
+            let released = store(KUBE_PROXY, &proxy("v1.34.2", config));
+            assert_eq!(pinned(proxy("v1.34.2", config), &released), released);
+            for stored in [&released, &explicit, &Vec::new()] {
+                assert_eq!(pinned(proxy("v1.34.3", config), stored), explicit);
+            }
+        }
+        for config in ["{mode: nftables}", "{mode: null}"] {
+            let own = proxy("v1.34.3", config);
+            assert_eq!(pinned(own.clone(), &[]), store(KUBE_PROXY, &own));
+        }
+    }
+}
