@@ -105,7 +105,13 @@ mod tests {
         drop(clients.add(closes, vip));
         let listed = clients.add(reset, vip);
         clients.note_cut(second(100));
-        let waiting = |now| Vec::from_iter(clients.subscribe().borrow().waiting(second(now)));
+        let waiting = |now| {
+            clients
+                .subscribe()
+                .borrow()
+                .waiting(second(now))
+                .collect::<Vec<_>>()
+        };
         assert_eq!(waiting(100), [reset]);
         drop(listed);
         assert!(!clients.subscribe().borrow().is_open(reset));

@@ -5,6 +5,7 @@
 
 mod follow;
 mod stamp;
+mod stream;
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -19,6 +20,7 @@ use crate::network::disk_space;
 use crate::offload::offload;
 
 pub use follow::{Follow, follow};
+pub use stream::Selection;
 
 /// A log is rotated when it is larger than this many bytes (docs/supervision.md).
 pub const ROTATE_BYTES: u64 = 50 << 20;

@@ -15,6 +15,7 @@ pub mod managed_node;
 pub mod manifest;
 pub mod node;
 pub mod reconcile;
+pub mod removed_nodes;
 pub mod rotation;
 pub mod serving;
 pub mod token;

@@ -1,6 +1,7 @@
 //! Reads, labels, taints and deletes the Node objects of the hosts that khactl runs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use http::Method;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -10,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::api::escape;
-use crate::node::{Condition, unix_seconds};
+use crate::node::{Address, Condition, SECOND_ADDRESS, address_label, unix_seconds};
 use crate::{Api, ApiError};
 
 /// The pin of the node agent's key.
@@ -51,6 +52,7 @@ struct Spec {
 #[serde(default, rename_all = "camelCase")]
 struct Status {
     node_info: NodeInfo,
+    addresses: Vec<Address>,
     conditions: Vec<Condition>,
 }
 
@@ -214,6 +216,23 @@ impl ManagedNode {
                 "spec": {"taints": taints},
             })
         })
+    }
+
+    /// Labels the Node with its first address of the other IP family than `recorded`, unless it has that label.
+    pub async fn record_second_address(&self, api: &Api, recorded: IpAddr) -> Result<(), ApiError> {
+        let mut addresses = self
+            .status
+            .addresses
+            .iter()
+            .filter_map(|entry| entry.address.parse::<IpAddr>().ok());
+        match addresses.find(|address| address.is_ipv4() != recorded.is_ipv4()) {
+            Some(second) if !self.metadata.labels.contains_key(SECOND_ADDRESS) => {
+                let metadata = json!({"uid": self.metadata.uid, "labels": {SECOND_ADDRESS: address_label(second)}});
+                api.merge(&path(self.name()), &json!({"metadata": metadata}))
+                    .await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Deletes this object, and never a later one of the same name.

@@ -1,6 +1,7 @@
 //! The few fields of a Node that khactl reads.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
@@ -53,8 +54,8 @@ struct NodeInfo {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
-struct Address {
-    address: String,
+pub(crate) struct Address {
+    pub(crate) address: String,
 }
 
 /// A status condition. Pods and workloads have the same fields.
@@ -70,6 +71,17 @@ pub(crate) struct Condition {
 impl Condition {
     pub(crate) fn since_s(&self) -> i64 {
         unix_seconds(self.last_transition_time.as_ref())
+    }
+}
+
+/// The label with a managed node's address of the other IP family, as its Node first had it. A kubelet cannot change it.
+pub(crate) const SECOND_ADDRESS: &str = "node-restriction.kubernetes.io/khactl-second-address";
+
+/// The value of [`SECOND_ADDRESS`]. A label cannot have colons.
+pub(crate) fn address_label(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(address) => address.to_string(),
+        IpAddr::V6(address) => format!("{:032x}", Ipv6Addr::to_bits(address)),
     }
 }
 
@@ -96,6 +108,10 @@ impl Node {
     pub(crate) fn claims(&self) -> impl Iterator<Item = &str> {
         let addresses = self.status.addresses.iter();
         std::iter::once(self.name()).chain(addresses.map(|entry| entry.address.as_str()))
+    }
+
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        self.claims().any(|claim| claim.parse() == Ok(address))
     }
 
     pub(crate) fn is_ready(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Opens an outgoing TLS connection with a timeout. Errors identify the stage that failed.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,18 +84,26 @@ pub(super) async fn dial(
     config: Arc<ClientConfig>,
     deadline: Duration,
 ) -> Result<TlsStream<TcpStream>, DialError> {
-    dial_limited(address, config, deadline, None).await
+    dial_with(address, config, deadline, Socket::default()).await
 }
 
-/// Like [`dial`]. Neither end sends a TCP segment larger than `segment_bytes`, because the limit is announced to the server.
-pub(super) async fn dial_limited(
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Socket {
+    /// Neither end sends a larger TCP segment, because the limit is announced to the server.
+    pub(super) segment_bytes: Option<u16>,
+    /// The local address.
+    pub(super) source: Option<IpAddr>,
+}
+
+/// Like [`dial`], with options.
+pub(super) async fn dial_with(
     address: SocketAddr,
     config: Arc<ClientConfig>,
     deadline: Duration,
-    segment_bytes: Option<u16>,
+    options: Socket,
 ) -> Result<TlsStream<TcpStream>, DialError> {
     let attempt = async {
-        let stream = connect(address, segment_bytes)
+        let stream = connect(address, options)
             .await
             .map_err(|source| connect_error(address, source))?;
         stream
@@ -116,13 +124,16 @@ pub(super) async fn dial_limited(
     }
 }
 
-async fn connect(address: SocketAddr, segment_bytes: Option<u16>) -> io::Result<TcpStream> {
+async fn connect(address: SocketAddr, options: Socket) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
         TcpSocket::new_v6()?
     };
-    if let Some(bytes) = segment_bytes {
+    if let Some(source) = options.source {
+        socket.bind(SocketAddr::new(source, 0))?;
+    }
+    if let Some(bytes) = options.segment_bytes {
         socket2::SockRef::from(&socket).set_tcp_mss(bytes.into())?;
     }
     socket.connect(address).await

@@ -34,6 +34,6 @@ pub use listener::TlsListener;
 pub use loopback::LoopbackListener;
 pub use members::connect_member;
 pub use peers::{Peers, SMALL_SEGMENT_BYTES};
-pub use pinned::connect_pinned;
+pub use pinned::{connect_pinned, connect_pinned_from};
 pub use probe::{ProbeResponder, probe_back};
 pub use unix::UnixSocket;

@@ -18,7 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use super::certificate::LiveCertificate;
-use super::dial::{DialError, dial_limited};
+use super::dial::{DialError, Socket, dial_with};
 use super::identity::Identity;
 use super::tls::{Presented, ServerPolicy, client, provider};
 
@@ -156,7 +156,16 @@ async fn connect(
         address,
         source: std::io::Error::other(source),
     })?;
-    dial_limited(address, config, timeout, segment_bytes).await
+    dial_with(
+        address,
+        config,
+        timeout,
+        Socket {
+            segment_bytes,
+            source: None,
+        },
+    )
+    .await
 }
 
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 //! Nothing is sent until the server has presented the pinned CA and a certificate signed by it, and has proved possession of the
 //! certificate's key. The server's name is not verified.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use tower::service_fn;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::dial::{DialError, Mismatch, dial};
+use super::dial::{DialError, Mismatch, Socket, dial_with};
 use super::peers::endpoint;
 use super::tls::{Presented, ServerPolicy, client, key_pin, provider};
 
@@ -28,9 +28,27 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// See `DialError`; the timeout is 5 s. If the name has several addresses, the last error is returned.
 pub async fn connect_pinned(endpoint: &str, pin: [u8; 32]) -> Result<Channel, DialError> {
+    connect_pinned_from(None, endpoint, pin).await
+}
+
+/// Like [`connect_pinned`], from a local address, which proves to the server that this host has it.
+pub async fn connect_pinned_from(
+    source: Option<IpAddr>,
+    endpoint: &str,
+    pin: [u8; 32],
+) -> Result<Channel, DialError> {
     let mut failed = None;
     for address in addresses(endpoint).await? {
-        match connect(address, pin).await {
+        match connect(
+            address,
+            pin,
+            Socket {
+                source,
+                segment_bytes: None,
+            },
+        )
+        .await
+        {
             Ok(channel) => return Ok(channel),
             Err(error) => failed = Some(error),
         }
@@ -60,12 +78,16 @@ pub(super) async fn addresses(endpoint: &str) -> Result<Vec<SocketAddr>, DialErr
     Ok(found.collect())
 }
 
-async fn connect(address: SocketAddr, pin: [u8; 32]) -> Result<Channel, DialError> {
+async fn connect(
+    address: SocketAddr,
+    pin: [u8; 32],
+    options: Socket,
+) -> Result<Channel, DialError> {
     let config = client(CaPinPolicy { pin }, None).map_err(|source| DialError::Handshake {
         address,
         source: std::io::Error::other(source),
     })?;
-    let first = dial(address, Arc::clone(&config), CONNECT_TIMEOUT).await?;
+    let first = dial_with(address, Arc::clone(&config), CONNECT_TIMEOUT, options).await?;
     // The channel reuses the connection that was just verified.
     let first = Arc::new(Mutex::new(Some(first)));
     let connector = service_fn(move |_| {
@@ -74,7 +96,7 @@ async fn connect(address: SocketAddr, pin: [u8; 32]) -> Result<Channel, DialErro
         async move {
             match ready {
                 Some(stream) => Ok(TokioIo::new(stream)),
-                None => dial(address, config, CONNECT_TIMEOUT)
+                None => dial_with(address, config, CONNECT_TIMEOUT, options)
                     .await
                     .map(TokioIo::new),
             }

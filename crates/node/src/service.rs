@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use crate::credentials::{self, AGENT_KEY};
 use crate::error::{Context, NodeError};
 use crate::state::{Node, parse_desired};
-use crate::{join, preflight, reset};
+use crate::{components, join, preflight, reset};
 
 pub(crate) struct Service {
     node: Arc<Node>,
@@ -49,6 +49,8 @@ impl Service {
 #[tonic::async_trait]
 impl NodeAgent for Service {
     type JoinStream = ReceiverStream<Result<v1::Progress, Status>>;
+    type RestartStream = Self::JoinStream;
+    type LogsStream = components::LogStream;
 
     async fn describe(
         &self,
@@ -125,5 +127,28 @@ impl NodeAgent for Service {
             .complete(async move { Box::pin(reset::run(&node, request.force, request.logs)).await })
             .await?;
         Ok(Response::new(v1::ResetResponse { kept }))
+    }
+
+    async fn restart(
+        &self,
+        request: Request<v1::RestartRequest>,
+    ) -> Result<Response<Self::RestartStream>, Status> {
+        let (node, request) = (Arc::clone(&self.node), request.into_inner());
+        let (steps, stream) = mpsc::channel(16);
+        self.spawn(async move {
+            if let Err(error) = components::restart(&node, &request, &steps).await {
+                let _ = steps.send(Err(error.into())).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn logs(
+        &self,
+        request: Request<v1::LogsRequest>,
+    ) -> Result<Response<Self::LogsStream>, Status> {
+        Ok(Response::new(
+            components::logs(&self.node, request.get_ref()).await?,
+        ))
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use khactl_lab::measure::now_us;
 use khactl_model::nodes::{Desired, NODE_TOKEN_PREFIX, NodeReport, SYNC_HOLD_MS};
-use khactl_net::{LiveCertificate, TlsFiles, connect_member, connect_pinned};
+use khactl_net::{LiveCertificate, TlsFiles, connect_member, connect_pinned_from};
 use khactl_pki::{CertKey, JoinToken};
 use khactl_proto::v1::node_service_client::NodeServiceClient;
 use khactl_proto::v1::{EnrolNodeRequest, NodeSyncRequest};
@@ -37,6 +37,15 @@ pub(crate) fn start(cluster: &Cluster, count: u16) -> Result<Agents> {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
+    // An agent joins from its own address.
+    cluster.sh("client", "ip route add local 10.78.0.0/16 dev lo");
+    cluster.sh(
+        "cp1",
+        &format!(
+            "ip route add 10.78.0.0/16 via {}",
+            cluster.lab().client().address()
+        ),
+    );
     // The runtime's threads inherit the network namespace.
     cluster.inside("client", || {
         let runtime = Builder::new_multi_thread()
@@ -55,7 +64,6 @@ pub(crate) fn start(cluster: &Cluster, count: u16) -> Result<Agents> {
             )?;
             for number in batch {
                 let [high, low] = number.to_be_bytes();
-                // Nothing in the lab has a route to these addresses.
                 let (name, address) = (format!("sim{number}"), format!("10.78.{high}.{low}"));
                 let agent =
                     runtime.block_on(Agent::enrol(&endpoint, &token, &name, &address, &version))?;
@@ -79,6 +87,7 @@ pub(crate) fn start(cluster: &Cluster, count: u16) -> Result<Agents> {
                 );
             }
         }
+        cluster.sh("cp1", "ip route del 10.78.0.0/16");
         cluster.step(&format!("{count} agents are enrolled"));
         Ok(Agents {
             _runtime: runtime,
@@ -117,8 +126,9 @@ impl Agent {
             .to_owned(),
             dry_run: false,
         };
-        let mut client =
-            NodeServiceClient::new(connect_pinned(endpoint, *token.pin().bytes()).await?);
+        let mut client = NodeServiceClient::new(
+            connect_pinned_from(Some(address.parse()?), endpoint, *token.pin().bytes()).await?,
+        );
         let identity = client.enrol(request).await?.into_inner();
         let desired: Desired = serde_json::from_slice(&identity.desired_json)?;
         let certificate = LiveCertificate::new(&TlsFiles {

@@ -9,10 +9,13 @@ use khactl_errors::codes;
 use khactl_model::nodes::NodeReport;
 use khactl_model::spec::ValidSpec;
 use khactl_pki::{kubelet_profile, node_agent_profile};
+use khactl_plan::nodes::copies::{Callers, Duplicate};
 use khactl_plan::nodes::{has_kubelet, sanitize};
 use khactl_proto::v1;
 use khactl_proto::v1::node_service_server::{NodeService, NodeServiceServer};
 use rustix::process::{Resource, getrlimit, setrlimit};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
@@ -50,6 +53,7 @@ pub(crate) fn start(
         member: Arc::clone(member),
         hub,
         spec: Mutex::default(),
+        callers: Mutex::default(),
         signing: Semaphore::new(SIGNING_CALLS_MAX),
         anonymous: Semaphore::new(SIGNING_CALLS_MAX),
         downloads: downloads::Downloads::default(),
@@ -99,6 +103,10 @@ fn require_node<T>(member: &Member, request: &Request<T>) -> Result<(String, Str
     Ok((name.clone(), key_pin))
 }
 
+fn source<T>(request: &Request<T>) -> Option<IpAddr> {
+    Some(net::caller(request).address?.ip().to_canonical())
+}
+
 fn require_record(member: &Member, name: &str, key_pin: &str) -> Result<(), AgentError> {
     if !member.cluster.confirmed.load(Ordering::Acquire) || member.membership.removed().is_some() {
         return Err(nodes::unavailable(
@@ -129,6 +137,7 @@ pub(crate) struct Service {
     member: Arc<Member>,
     hub: Arc<Hub>,
     spec: Mutex<CurrentSpec>,
+    callers: Mutex<BTreeMap<String, Callers>>,
     signing: Semaphore,
     /// Separate, so that callers without a certificate cannot delay the others.
     anonymous: Semaphore,
@@ -150,10 +159,34 @@ impl Service {
         Ok(())
     }
 
-    fn store_report(&self, name: &str, json: &[u8]) -> Result<(), Status> {
+    fn duplicate(&self, name: &str, boot_id: &str, source: Option<IpAddr>) -> Option<Duplicate> {
+        let state = self.member.cluster.state();
+        let (records, mut callers) = (
+            &state.nodes.records,
+            self.callers.lock().unwrap_or_else(PoisonError::into_inner),
+        );
+        if callers.len() > records.len() {
+            callers.retain(|name, _| records.contains_key(name));
+        }
+        let own = callers.entry(name.to_owned()).or_default();
+        own.note(
+            name,
+            records.get(name)?.address,
+            boot_id,
+            source?,
+            time::boot_ms(),
+        )
+    }
+
+    fn store_report(&self, name: &str, source: Option<IpAddr>, json: &[u8]) -> Result<(), Status> {
         let mut report: NodeReport = serde_json::from_slice(json)
             .map_err(|_| Status::invalid_argument("the report cannot be parsed"))?;
         sanitize(name, &mut report);
+        match self.duplicate(name, &report.boot_id, source) {
+            Some(duplicate) if duplicate.is_copy => return Ok(()),
+            Some(duplicate) => report.problems.push(duplicate.problem),
+            None => {}
+        }
         self.member.nodes.send_if_modified(|facts| {
             let now_ms = time::boot_ms();
             let changed = facts.report(name, now_ms) != Some(&report);
@@ -175,7 +208,7 @@ impl NodeService for Service {
         self.member.cluster.barrier().await?;
         let spec = self.spec()?;
         Ok(Response::new(
-            admission::admit(&self.member, &spec, request.get_ref()).await?,
+            admission::admit(&self.member, &spec, request.get_ref(), source(&request)).await?,
         ))
     }
 
@@ -204,9 +237,9 @@ impl NodeService for Service {
         request: Request<v1::NodeSyncRequest>,
     ) -> Result<Response<v1::NodeSyncResponse>, Status> {
         let node = require_node(&self.member, &request)?;
-        let mut known = request.into_inner();
+        let (source, mut known) = (source(&request), request.into_inner());
         if self.hub.is_open() {
-            self.store_report(&node.0, &std::mem::take(&mut known.report_json))?;
+            self.store_report(&node.0, source, &std::mem::take(&mut known.report_json))?;
             let check = || require_record(&self.member, &node.0, &node.1);
             let response = self.hub.hold(&node, &known, || check().is_ok()).await;
             check()?;

@@ -125,7 +125,7 @@ pub struct KubeconfigArgs {
 /// `khactl logs`
 #[derive(Debug, Args)]
 pub struct LogsArgs {
-    /// etcd, kube-apiserver, kube-controller-manager, kube-scheduler, khavip or khad
+    /// etcd, kube-apiserver, kube-controller-manager, kube-scheduler, khavip or khad; on a node, kubelet or containerd
     pub component: String,
     /// Stream new log lines
     #[arg(short, long)]
@@ -144,7 +144,7 @@ pub struct LogsArgs {
 /// `khactl restart`
 #[derive(Debug, Args)]
 pub struct RestartArgs {
-    /// etcd, kube-apiserver, kube-controller-manager, kube-scheduler or khavip
+    /// etcd, kube-apiserver, kube-controller-manager, kube-scheduler or khavip; on a node, its own kubelet or containerd
     pub component: String,
     /// Restart it on this host only
     #[arg(long)]

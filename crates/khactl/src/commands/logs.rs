@@ -3,6 +3,7 @@
 use khactl_proto::v1::LogsRequest;
 
 use crate::cli::LogsArgs;
+use crate::commands::restart::runs_under_khanode;
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::bytes;
@@ -20,13 +21,12 @@ pub(super) async fn run(agent: &Agent, args: &LogsArgs) -> Result<(), Failure> {
             u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
         }),
     };
-    let mut stream = agent
-        .connect()
-        .await?
-        .logs(request)
-        .await
-        .map_err(refused)?
-        .into_inner();
+    let answer = if runs_under_khanode(&args.component) {
+        agent.khanode().await?.1.logs(request).await
+    } else {
+        agent.connect().await?.logs(request).await
+    };
+    let mut stream = answer.map_err(refused)?.into_inner();
     while let Some(chunk) = stream.message().await.map_err(refused)? {
         bytes(&chunk.data)?;
     }

@@ -13,16 +13,32 @@ use crate::failure::Failure;
 use crate::output::Output;
 
 pub(super) async fn run(agent: &Agent, args: &RestartArgs, output: Output) -> Result<(), Failure> {
+    let request = |accept_interruption| RestartRequest {
+        component: args.component.clone(),
+        host: args.host.clone().unwrap_or_default(),
+        accept_interruption,
+    };
+    if runs_under_khanode(&args.component) {
+        let (khanode, mut client) = agent.khanode().await?;
+        return operation::follow(
+            "restart",
+            &khanode,
+            client.restart(request(true)),
+            args.timeout,
+            output,
+        )
+        .await;
+    }
     let restart = async |accept_interruption| {
         let mut client = agent.connect().await?;
-        let answer = client.restart(RestartRequest {
-            component: args.component.clone(),
-            host: args.host.clone().unwrap_or_default(),
-            accept_interruption,
-        });
+        let answer = client.restart(request(accept_interruption));
         operation::follow("restart", agent, answer, args.timeout, output).await
     };
     confirm_interruption("restart", args.yes, restart).await
+}
+
+pub(super) fn runs_under_khanode(component: &str) -> bool {
+    ["kubelet", "containerd"].contains(&component)
 }
 
 /// Runs a command. If the agent reports that it would interrupt service, asks the operator and runs it again.

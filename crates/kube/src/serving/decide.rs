@@ -11,7 +11,7 @@ use khactl_pki::{RequestedIdentity, San};
 use serde_json::Value;
 
 use super::SIGNER;
-use crate::node::Node;
+use crate::node::{Node, SECOND_ADDRESS, address_label};
 
 const USAGES: [&str; 3] = ["server auth", "digital signature", "key encipherment"];
 
@@ -76,8 +76,9 @@ impl Reserved {
         (!listed).then(|| format!("is not allowed by spec.servingCertificates.{field}"))
     }
 
-    /// Why the nodes' records rule out the name or address. They have no address of the other IP family.
-    fn contradicts(&self, san: &San, node: &str) -> Option<String> {
+    /// Why the nodes' records rule out the name or address. A label has the address of the other IP family.
+    fn contradicts(&self, san: &San, object: &Node) -> Option<String> {
+        let node = object.name();
         let owner = self.nodes.iter().find(|(name, address)| match san {
             San::Dns(asked) => asked == *name,
             San::Ip(asked) => asked == *address,
@@ -86,8 +87,11 @@ impl Reserved {
             return (owner != node).then(|| format!("belongs to the node {owner}"));
         }
         let own = self.nodes.get(node)?;
-        let other_family = matches!(san, San::Ip(asked) if asked.is_ipv4() != own.is_ipv4());
-        (!other_family).then(|| "is not the name or address that the node joined with".to_owned())
+        match san {
+            San::Ip(asked) if asked.is_ipv4() != own.is_ipv4() => (object.label(SECOND_ADDRESS) != Some(&address_label(*asked)))
+                .then(|| format!("is not the second address in the Node's label {SECOND_ADDRESS}; delete that label if the address has changed")),
+            _ => Some("is not the name or address that the node joined with".to_owned()),
+        }
     }
 
     /// Why that Node may never have the name or address.
@@ -217,7 +221,7 @@ pub(super) fn validate_identity(
         let shown = text.escape_debug();
         if let Some(why) = reserved
             .forbids(&san, name)
-            .or_else(|| reserved.contradicts(&san, name))
+            .or_else(|| reserved.contradicts(&san, node))
             .or_else(|| reserved.unlisted(&san))
         {
             return Err(format!("{shown} {why}"));

@@ -70,9 +70,20 @@ fn claim(name: &str, sans: &[&str]) -> Result<(), String> {
 
 #[test]
 fn a_recorded_node_gets_only_its_recorded_name_and_address() {
-    assert_eq!(claim("n71", &["n71", "10.0.0.71", "fd00::71"]), Ok(()));
+    let labels = json!({node::SECOND_ADDRESS: "fd000000000000000000000000000071"});
+    for (second, approved) in [("fd00::71", true), ("fd00::72", false)] {
+        let sans = ["n71", "10.0.0.71", second];
+        let addresses = sans.map(|address| json!({"address": address}));
+        let object = json!({"metadata": {"name": "n71", "labels": labels}, "status": {"addresses": addresses}});
+        let nodes = [serde_json::from_value(object).unwrap()];
+        assert_eq!(
+            validate(&request_with("n71", &sans, |_| {}), &nodes, &reserved()).is_ok(),
+            approved
+        );
+    }
     for (name, san, why) in [
         ("n71", "10.0.0.72", "joined with"),
+        ("n71", "fd00::71", "second address"),
         ("n71", "db.example.org", "joined with"),
         ("w1", "10.0.0.71", "the node n71"),
         ("w1", "N71", "the node n71"),

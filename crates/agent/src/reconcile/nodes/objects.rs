@@ -1,7 +1,7 @@
 //! Lists the Node objects on the leader, records their pod ranges, labels and taints them, and deletes those of removed hosts.
 
 use khactl_kube::managed_node::{ManagedNode, Marks};
-use khactl_kube::{Api, ApiError};
+use khactl_kube::{Api, ApiError, removed_nodes};
 use khactl_model::nodes::NodeObject;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, RecordCommand};
@@ -58,8 +58,9 @@ pub(super) async fn run(member: &Member) {
             continue;
         };
         (count, failing_since_ms) = (nodes.len() as u64, None);
-        let changed = update_records(member, &spec, &nodes).await;
-        let writes = update_objects(member, &api, &spec, &nodes, &removable);
+        let barred = bar_removed(member, &api, &nodes).await;
+        let changed = update_records(member, &spec, &nodes, &barred).await;
+        let writes = update_objects(member, &api, &spec, &nodes, &removable, &barred);
         pending = !tokio::time::timeout(WRITE_TIMEOUT, writes)
             .await
             .unwrap_or(false)
@@ -88,15 +89,60 @@ fn marks_of_all_revisions(state: &ClusterState) -> Vec<String> {
     specs.flat_map(|spec| marks(&spec, true).ids()).collect()
 }
 
+/// Keeps the kubelets of removed hosts out. Returns the removed hosts that need not wait for that any longer.
+async fn bar_removed(member: &Member, api: &Api, nodes: &[ManagedNode]) -> BTreeSet<String> {
+    let state = member.cluster.state();
+    let (removed, records) = (
+        state.nodes.removed.clone(),
+        state.nodes.records.keys().cloned().collect::<BTreeSet<_>>(),
+    );
+    // An older leader would not let a name in again.
+    if state.feature_level < 3 {
+        return removed;
+    }
+    let key_pin = |name: &str| {
+        nodes
+            .iter()
+            .find(|node| node.name() == name)
+            .map_or("", ManagedNode::key_pin)
+    };
+    let names = removed.iter().map(String::as_str);
+    let own = names
+        .filter(|name| deletes_object(&state, name, key_pin(name)))
+        .collect();
+    drop(state);
+    match removed_nodes::update(
+        api,
+        &own,
+        |name| records.contains(name),
+        time::wall_ms() / 1000,
+    )
+    .await
+    {
+        Ok(()) => removed,
+        // Kubernetes before 1.30 has no admission policies, and a cluster's own rules may forbid this one.
+        Err(error) if matches!(error.code(), Some(400 | 403 | 404 | 422)) => {
+            tracing::warn!(status = ?error.code(), "the admission policy for removed nodes was refused; their kubelets can register again");
+            removed
+        }
+        Err(_) => BTreeSet::new(),
+    }
+}
+
 /// Returns whether there was anything to change.
-async fn update_records(member: &Member, spec: &ClusterSpec, nodes: &[ManagedNode]) -> bool {
+async fn update_records(
+    member: &Member,
+    spec: &ClusterSpec,
+    nodes: &[ManagedNode],
+    barred: &BTreeSet<String>,
+) -> bool {
     let objects: BTreeMap<_, _> = nodes
         .iter()
         .map(|node| (node.name().to_owned(), node.facts()))
         .collect();
     let state = member.cluster.state();
     let mut commands = pod_range_changes(spec, &state, &objects);
-    for name in &state.nodes.removed {
+    for name in state.nodes.removed.intersection(barred) {
         let node = nodes.iter().find(|node| node.name() == name);
         if !node.is_some_and(|node| deletes_object(&state, name, node.key_pin())) {
             commands.push(RecordCommand::ObjectDeleted { name: name.clone() });
@@ -118,19 +164,30 @@ async fn update_objects(
     spec: &ClusterSpec,
     nodes: &[ManagedNode],
     removable: &BTreeSet<String>,
+    barred: &BTreeSet<String>,
 ) -> bool {
     let mut complete = true;
     for node in nodes {
         let (state, name) = (member.cluster.state(), node.name());
-        let outcome: Result<(), ApiError> = if deletes_object(&state, name, node.key_pin()) {
-            node.delete(api).await
-        } else if has_kubelet(spec, &state, name) {
-            let wanted = marks(spec, state.hosts.contains_key(name));
-            node.mark(api, &state.nodes.records[name].key_pin, &wanted, removable)
-                .await
-        } else {
-            continue;
-        };
+        let outcome: Result<(), ApiError> =
+            if barred.contains(name) && deletes_object(&state, name, node.key_pin()) {
+                node.delete(api).await
+            } else if has_kubelet(spec, &state, name) {
+                let wanted = marks(spec, state.hosts.contains_key(name));
+                let record = &state.nodes.records[name];
+                let marked = node.mark(api, &record.key_pin, &wanted, removable).await;
+                if spec
+                    .effective_pod_cidr()
+                    .ranges()
+                    .any(|range| range.address().is_ipv4() != record.address.is_ipv4())
+                {
+                    marked.and(node.record_second_address(api, record.address).await)
+                } else {
+                    marked
+                }
+            } else {
+                continue;
+            };
         if let Err(error) = outcome {
             tracing::debug!(node = name, status = ?error.code(), "a Node was not updated");
             complete = false;

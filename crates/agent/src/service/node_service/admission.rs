@@ -2,6 +2,7 @@
 
 use khactl_errors::codes;
 use khactl_kube::managed_node::ManagedNode;
+use khactl_kube::node;
 use khactl_model::nodes::NodeConfig;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, RecordCommand, Role};
@@ -25,6 +26,7 @@ pub(super) async fn admit(
     member: &Member,
     spec: &ClusterSpec,
     request: &v1::EnrolNodeRequest,
+    source: Option<IpAddr>,
 ) -> Result<v1::NodeIdentity, AgentError> {
     let (cluster, name) = (&member.cluster, &request.name);
     let state = cluster.state();
@@ -55,6 +57,10 @@ pub(super) async fn admit(
         && !state.nodes.removed.contains(name)
     {
         refuse_foreign_node(member, name, &key_pin).await?;
+    }
+    let known = state.node_with_key(name, &key_pin);
+    if known.is_none_or(|node| node.address != address) {
+        refuse_foreign_address(member, name, address, source).await?;
     }
     let mut certificate_pem = String::new();
     if !request.dry_run {
@@ -156,5 +162,55 @@ async fn refuse_foreign_node(member: &Member, name: &str, key_pin: &str) -> Resu
             CONTEXT,
             "the Kubernetes API does not answer, so the node's name cannot be checked",
         )),
+    }
+}
+
+/// The recorded address is certified for the node's kubelet, and may send to the pod network.
+async fn refuse_foreign_address(
+    member: &Member,
+    name: &str,
+    address: IpAddr,
+    source: Option<IpAddr>,
+) -> Result<(), AgentError> {
+    if source != Some(address) {
+        let from = source.map_or_else(|| "another address".to_owned(), |source| source.to_string());
+        return Err(AgentError::new(
+            codes::JOIN_ADDRESS_INVALID,
+            CONTEXT,
+            format!(
+                "the node asks for the address {address}, but its connection comes from {from}"
+            ),
+            "join through a member's own address, without a proxy or NAT, and set advertiseAddress in the node's \
+             /etc/khactl/khad.yaml to the address from which it reaches the members",
+        ));
+    }
+    let nodes = node::list(&api(member).await?).await.map_err(|_| {
+        nodes::unavailable(
+            CONTEXT,
+            "the Kubernetes API does not answer, so the node's address cannot be checked",
+        )
+    })?;
+    // The records decide for the nodes that khactl runs, so that one of those cannot block an address with a false claim.
+    let state = member.cluster.state();
+    let is_recorded = |other: &str| {
+        state.nodes.records.contains_key(other) || state.nodes.removed.contains(other)
+    };
+    let mut others = nodes
+        .iter()
+        .filter(|other| other.name() != name && !is_recorded(other.name()));
+    match others.find(|other| other.has_address(address)) {
+        Some(other) => Err(AgentError::new(
+            codes::HOST_ADDRESS_TAKEN,
+            CONTEXT,
+            format!(
+                "{address} is already the address of the Node {}",
+                other.name()
+            ),
+            format!(
+                "if that Node is gone, run `kubectl delete node {}`; otherwise give this machine another address",
+                other.name()
+            ),
+        )),
+        None => Ok(()),
     }
 }

@@ -1,0 +1,212 @@
+//! Keeps the kubelets of removed nodes out. Kubernetes cannot revoke a certificate, so an admission policy refuses their users.
+//! The policy's annotation is the only record of these names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use khactl_pki::RequestedIdentity;
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
+
+use crate::node::unix_seconds;
+use crate::{Api, ApiError};
+
+const NAME: &str = "khactl-removed-nodes";
+const GROUP: &str = "admissionregistration.k8s.io/v1";
+const ANNOTATION: &str = "khactl.io/removed";
+const USER_PREFIX: &str = "system:node:";
+const CLIENT_REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests?fieldSelector=spec.signerName%3Dkubernetes.io/kube-apiserver-client-kubelet";
+/// An expression may have 100,000 characters. The oldest names are dropped first.
+const NAMES_MAX: usize = 1_000;
+
+/// When each name was removed, in seconds since the Unix epoch.
+type Removals = BTreeMap<String, i64>;
+
+/// Adds `removed` to the policy, and corrects it. `is_recorded` tells whether khactl runs a node of that name again.
+pub async fn update(
+    api: &Api,
+    removed: &BTreeSet<&str>,
+    is_recorded: impl Fn(&str) -> bool,
+    now_s: i64,
+) -> Result<(), ApiError> {
+    let [policy_path, binding_path] = [
+        "validatingadmissionpolicies",
+        "validatingadmissionpolicybindings",
+    ]
+    .map(|resource| format!("/apis/{GROUP}/{resource}/{NAME}"));
+    let stored: Option<Value> = api.find(&policy_path).await?;
+    if stored.is_none() && removed.is_empty() {
+        return Ok(());
+    }
+    let stored = stored.unwrap_or_default();
+    let text = stored["metadata"]["annotations"][ANNOTATION].as_str();
+    let mut removals: Removals = serde_json::from_str(text.unwrap_or_default()).unwrap_or_default();
+    if !removals.is_empty() {
+        let requests: Vec<Value> = api.list(CLIENT_REQUESTS).await?;
+        for (name, at_s) in requests.iter().filter_map(kubeadm_join) {
+            removals.retain(|other, removed_s| *other != name || *removed_s >= at_s);
+        }
+    }
+    add(&mut removals, removed, now_s);
+    let wanted = policy(&removals, is_recorded);
+    let differs = |pointer: &&str| stored.pointer(pointer) != wanted.pointer(pointer);
+    let parts = [
+        "/metadata/annotations/khactl.io~1removed",
+        "/spec/variables",
+        "/spec/validations",
+    ];
+    if parts.iter().any(differs) {
+        api.apply::<IgnoredAny>(&policy_path, &wanted).await?;
+    }
+    if api.metadata::<IgnoredAny>(&binding_path).await?.is_none() {
+        let binding = json!({
+            "apiVersion": GROUP,
+            "kind": "ValidatingAdmissionPolicyBinding",
+            "metadata": {"name": NAME},
+            "spec": {"policyName": NAME, "validationActions": ["Deny"]},
+        });
+        api.apply::<IgnoredAny>(&binding_path, &binding).await?;
+    }
+    Ok(())
+}
+
+fn add(removals: &mut Removals, removed: &BTreeSet<&str>, now_s: i64) {
+    removals.extend(removed.iter().map(|name| ((*name).to_owned(), now_s)));
+    let mut by_age: Vec<_> = removals
+        .iter()
+        .map(|(name, at_s)| (*at_s, name.clone()))
+        .collect();
+    by_age.sort();
+    for (_, name) in by_age.iter().rev().skip(NAMES_MAX) {
+        removals.remove(name);
+    }
+}
+
+/// The name for which a worker token has got a kubelet's certificate, and when.
+fn kubeadm_join(request: &Value) -> Option<(String, i64)> {
+    let spec = &request["spec"];
+    spec["username"]
+        .as_str()?
+        .strip_prefix("system:bootstrap:")?;
+    request["status"]["certificate"].as_str()?;
+    let pem = STANDARD.decode(spec["request"].as_str()?).ok()?;
+    let identity = RequestedIdentity::from_pem(&pem).ok()?;
+    let name = identity.common_names.first()?.strip_prefix(USER_PREFIX)?;
+    let created: Time =
+        serde_json::from_value(request["metadata"]["creationTimestamp"].clone()).ok()?;
+    Some((name.to_owned(), unix_seconds(Some(&created))))
+}
+
+/// The old kubelet and a new one of the same name are the same user. The new one gets its client certificates from khad, so
+/// requests for those stay refused, and a rotation of the CA locks the old one out.
+fn policy(removals: &Removals, is_recorded: impl Fn(&str) -> bool) -> Value {
+    let (reused, removed): (Vec<&String>, Vec<&String>) =
+        removals.keys().partition(|name| is_recorded(name));
+    let is_among = |names: &[&String]| format!("variables.node in {}", json!(names));
+    let rule = |group: &str, resource: &str| json!({"apiGroups": [group], "apiVersions": ["*"], "operations": ["CREATE"], "resources": [resource]});
+    json!({
+        "apiVersion": GROUP,
+        "kind": "ValidatingAdmissionPolicy",
+        "metadata": {"name": NAME, "annotations": {ANNOTATION: json!(removals).to_string()}},
+        "spec": {
+            "failurePolicy": "Fail",
+            "matchConstraints": {"resourceRules": [rule("", "nodes"), rule("certificates.k8s.io", "certificatesigningrequests")]},
+            "matchConditions": [{"name": "kubelets", "expression": format!("request.userInfo.username.startsWith('{USER_PREFIX}')")}],
+            "variables": [
+                {"name": "node", "expression": format!("request.userInfo.username.substring({})", USER_PREFIX.len())},
+                {"name": "removed", "expression": is_among(&removed)},
+                {"name": "reused", "expression": is_among(&reused)},
+            ],
+            "validations": [
+                {
+                    "expression": "!variables.removed",
+                    "reason": "Forbidden",
+                    "message": "khactl has removed this node; run `khactl reset --force` on it, then join it with a new token",
+                },
+                {
+                    "expression": "!variables.reused || request.resource.resource == 'nodes' || object.spec.signerName == 'kubernetes.io/kubelet-serving'",
+                    "reason": "Forbidden",
+                    "message": "only khactl issues the client certificates of this node",
+                },
+            ],
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, KeyPair};
+
+    use super::*;
+
+    fn request(user: &str, node: &str, created: &str) -> Value {
+        let mut params = CertificateParams::default();
+        params
+            .distinguished_name
+            .push(DnType::CommonName, format!("{USER_PREFIX}{node}"));
+        let pem = params
+            .serialize_request(&KeyPair::generate().unwrap())
+            .unwrap()
+            .pem()
+            .unwrap();
+        json!({
+            "metadata": {"creationTimestamp": created},
+            "spec": {"username": user, "request": STANDARD.encode(pem)},
+            "status": {"certificate": "issued"},
+        })
+    }
+
+    #[tokio::test]
+    async fn a_name_stays_refused_until_a_token_admits_it_again() {
+        let (api, server) = crate::fake::start();
+        let requests = |items: &[Value]| {
+            let path = CLIENT_REQUESTS.split('?').next().unwrap();
+            server.lock().unwrap().put(path, json!({"items": items}));
+        };
+        let lists = || {
+            let server = server.lock().unwrap();
+            let policy =
+                &server.objects[&format!("/apis/{GROUP}/validatingadmissionpolicies/{NAME}")];
+            [1, 2].map(|at| {
+                policy["spec"]["variables"][at]["expression"]
+                    .as_str()
+                    .unwrap()
+                    .replace("variables.node in ", "")
+            })
+        };
+        requests(&[]);
+        update(&api, &[].into(), |_| false, 0).await.unwrap();
+        assert_eq!(server.lock().unwrap().objects.len(), 1);
+        update(&api, &["n1", "n2", "n3"].into(), |_| false, 60)
+            .await
+            .unwrap();
+        assert_eq!(lists(), [r#"["n1","n2","n3"]"#, "[]"]);
+
+        let (before, after) = ("1970-01-01T00:00:30Z", "1970-01-01T00:02:00Z");
+        requests(&[
+            request("system:node:n1", "n1", after),
+            request("system:bootstrap:abcdef", "n1", before),
+            request("system:bootstrap:abcdef", "n2", after),
+        ]);
+        update(&api, &[].into(), |name| name == "n3", 180)
+            .await
+            .unwrap();
+        assert_eq!(lists(), [r#"["n1"]"#, r#"["n3"]"#]);
+    }
+
+    #[test]
+    fn the_oldest_names_make_room() {
+        let mut removals: Removals = (0..)
+            .take(NAMES_MAX)
+            .map(|at_s| (format!("n{at_s}"), at_s))
+            .collect();
+        add(&mut removals, &["new"].into(), 5_000);
+        assert!(
+            removals.len() == NAMES_MAX
+                && removals.contains_key("new")
+                && !removals.contains_key("n0")
+        );
+    }
+}
