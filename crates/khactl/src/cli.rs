@@ -155,7 +155,7 @@ pub enum Command {
     Manifests(ManifestsCommand),
     /// Show the cluster's status, its problems and how to fix them
     Status(StatusArgs),
-    /// Show the links between the members, and each member's disk, CPU and gateway
+    /// Show the links between the members, each member's disk, CPU and gateway, and the pod network
     Network,
     /// Show the nodes that khactl runs
     #[command(subcommand)]

@@ -90,7 +90,7 @@ sections! {
             "Keep only the signing certificate in each `cluster-signing-*` certificate file that `extraArgs` names.";
         COMPONENT_UNKNOWN = "KHA3030",
             "Unknown component.",
-            "Use etcd, kube-apiserver, kube-controller-manager, kube-scheduler or khavip; `khactl logs` also takes khad.";
+            "Use etcd, kube-apiserver, kube-controller-manager, kube-scheduler or khavip; `khactl logs` also takes khad. On a node, use kubelet or containerd.";
         LOG_UNREADABLE = "KHA3031",
             "The component's log cannot be read.",
             "Check that the component has run on that host; otherwise it has no log.";

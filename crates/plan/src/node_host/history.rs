@@ -90,6 +90,11 @@ impl History {
         }
         self.sandboxes
             .take_if(|failures| now_ms > failures.last_ms + SANDBOX_FORGOTTEN_MS);
+        if let Some(failures) = &mut self.sandboxes
+            && output::fails_teardown(&facts.containerd_log)
+        {
+            failures.last_ms = now_ms;
+        }
         for outcome in output::sandbox_starts(&facts.containerd_log) {
             let first_ms = self.sandboxes.as_ref().map_or(now_ms, |all| all.first_ms);
             self.sandboxes = outcome.err().map(|fault| SandboxFailures {

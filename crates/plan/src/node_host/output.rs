@@ -79,6 +79,11 @@ pub(super) enum SandboxFault {
     Other,
 }
 
+/// The kubelet starts no new sandbox for a Pod until the failed one is torn down.
+pub(super) fn fails_teardown(log: &str) -> bool {
+    log.contains("failed to destroy network for sandbox")
+}
+
 /// The outcome of each attempt to start a sandbox, except for those that a Pod's own settings made fail.
 pub(super) fn sandbox_starts(log: &str) -> impl Iterator<Item = Result<(), SandboxFault>> {
     let attempts = log

@@ -392,6 +392,13 @@ fn sandboxes_are_a_problem_while_only_failures_are_logged() {
     problems(&network, 0);
     assert_eq!(problems(&network, 15_000).len(), 1);
     assert_eq!(problems("", 121_000), []);
+
+    let teardown = "StopPodSandbox for a failed: failed to destroy network for sandbox a";
+    for _ in 0..3 {
+        assert_eq!(problems(teardown, 15_000), []);
+    }
+    problems(&network, 0);
+    assert_eq!(problems(teardown, 15_000).len(), 1);
 }
 
 #[test]

@@ -237,7 +237,9 @@ fn not_ready(view: &NodesView<'_>, spec: &NodesSpec, name: &str, report: &NodeRe
     } else if view.facts.object(name).is_none() {
         (
             "its kubelet runs, but has no Node object",
-            format!("run `khactl restart kubelet` there, because a kubelet registers only when it starts; if that does not help, {logs}"),
+            format!(
+                "run `khactl restart kubelet` there, because a kubelet registers only when it starts; if that does not help, {logs}"
+            ),
         )
     } else if spec.network == PodNetwork::None {
         (
