@@ -15,7 +15,7 @@ pub struct RebootArgs {
     /// Reboot every host, except silent nodes and hosts in maintenance
     #[arg(long, conflicts_with = "hosts")]
     pub all: bool,
-    /// Reboot only the hosts that have the file /run/reboot-required
+    /// Reboot only the hosts whose updates need a reboot
     #[arg(long)]
     pub if_required: bool,
     /// Proceed in a cluster that is too small to stay available during a member's reboot

@@ -55,6 +55,8 @@ fn layer(problem: &Problem) -> Layer {
         | codes::PRUNING_FAILED
         | codes::BACKUP_FAILING
         | codes::FOREIGN_HISTORY
+        | codes::DRAIN_BLOCKED
+        | codes::DRAIN_POD_TERMINATING
         | codes::ROLLOUT_HALTED
         | codes::ARGUMENTS_ROLLED_BACK
         | codes::OPERATION_HALTED

@@ -24,6 +24,8 @@ const SERVICES_MS: u64 = 45_000;
 const ISSUERS_MS: u64 = 60_000;
 /// The time for two probes of a backup target that hangs.
 const PROBES_MS: u64 = 120_000;
+/// The time for a drain to be refused for long enough to be reported.
+const DRAIN_MS: u64 = 150_000;
 /// The time for which the previous leader would have reported a field conflict that does not recur.
 const CONFLICT_MS: u64 = 300_000;
 
@@ -71,6 +73,7 @@ impl Examined {
             | codes::ETCD_MEMBER_FOREIGN => after(MEMBERS_MS),
             codes::SERVICE_UNREACHABLE | codes::VIP_UNREACHABLE => after(SERVICES_MS),
             codes::OIDC_ISSUER_UNREACHABLE => after(ISSUERS_MS),
+            codes::DRAIN_BLOCKED | codes::DRAIN_POD_TERMINATING => after(DRAIN_MS),
             codes::HOST_NOT_REPAIRED => after(DAMAGE_MS),
             codes::OPERATION_STALLED if self.unrecorded_rollout => {
                 after(STALLED_MS.unsigned_abs() + REPORTS_MS)
