@@ -147,7 +147,8 @@ impl Cluster {
             }
             NodeFault::DeletedNodeObject => {
                 self.kubectl_until(&["delete", "node", node, "--ignore-not-found"], SOON);
-                self.await_named(node, "khactl restart kubelet")?;
+                // For two minutes after its join, a node without a Node object counts as joining.
+                self.await_named(node, "khactl restart kubelet", LONG)?;
                 let restart = self.khactl(node, &["restart", "kubelet"]);
                 ensure!(restart.is_ok(), "{restart}");
                 Ok(())
@@ -190,7 +191,7 @@ impl Cluster {
         pod: &WebPod<'_>,
     ) -> Result<()> {
         self.lab().impair(&fault.on(node))?;
-        let named = self.await_named(node, cause);
+        let named = self.await_named(node, cause, SOON);
         let answer = pod.answer();
         self.lab().heal(node)?;
         ensure!(answer.is_err(), "the Pod answers although {node} {fault}");
@@ -198,9 +199,9 @@ impl Cluster {
     }
 
     /// Waits for a problem that names the node and, in any case of letters, these words.
-    fn await_named(&self, node: &str, words: &str) -> Result<()> {
+    fn await_named(&self, node: &str, words: &str, within: Duration) -> Result<()> {
         let (began, mut problems) = (boottime(), Vec::new());
-        let named = try_until(SOON, || {
+        let named = try_until(within, || {
             problems = self.node_problems()?;
             let mut texts = problems.iter().map(describe);
             texts.find(|text| text.contains(node) && text.to_lowercase().contains(words))

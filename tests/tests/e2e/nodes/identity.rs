@@ -100,7 +100,10 @@ pub(super) fn a_removed_node_stays_out_until_it_joins_again(
     cluster.host(node).start().expect("a boot");
     until("the booted kubelet is refused", LONG, || {
         let log = cluster.run(node, "khactl", &["logs", "kubelet"]).stdout;
-        log.find(POLICY)
+        // After a refusal the kubelet looks for an existing Node, and logs only that error.
+        log.find(&format!(
+            r#"error getting existing node" err="nodes \"{node}\" not found"#
+        ))
     });
     assert_eq!(
         kubectl(cluster, "get nodes -o name"),
@@ -188,8 +191,8 @@ fn false_addresses_are_refused(cluster: &Cluster, node: &str, token: &str) {
         "apiVersion": "v1", "kind": "Node", "metadata": {"name": "foreign"},
         "status": {"addresses": [{"type": "InternalIP", "address": address}]},
     }));
-    let taken = cluster.join(node, "cp1", token).refused_with("KHA2015");
-    assert!(taken.wrong.contains("foreign"), "{taken:?}");
+    let refusal = cluster.join(node, "cp1", token).refused_with("KHA2015");
+    assert!(refusal.wrong.contains("foreign"), "{refusal:?}");
     kubectl(cluster, "delete node/foreign --ignore-not-found");
 
     let rule =
