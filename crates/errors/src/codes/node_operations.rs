@@ -5,7 +5,7 @@ sections! {
     "" {
         DRAIN_BLOCKED = "KHA4401",
             "A host's Pods cannot be evicted, usually because of a disruption budget. The host stays cordoned, and the drain keeps trying.",
-            "Make room for the Pod on another node, or change its budget. `khactl maintenance end HOST` or `khactl operation abort ID` cancels the drain.";
+            "Make room for the Pod on another node, or change its budget. `khactl maintenance end HOST` or `khactl operation abort` cancels the drain.";
         REBOOT_UNSAFE = "KHA4402",
             "The reboot would endanger a quorum or the API, a host cannot be rebooted, or another operation is running.",
             "Fix the cause in the message, or name other hosts.";

@@ -32,9 +32,8 @@ pub struct NodesSpec {
     #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 1000), extend("default" = 1)))]
     pub max_unavailable: u16,
     /// Whether each node reserves memory and CPU for its system and the control plane, and stops its Pods before a shutdown. A change
-    /// drains and updates the nodes. Requires feature level 3.
+    /// drains and updates the nodes. Unset, it is off, and the status has an advisory. Requires feature level 3.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(extend("default" = false)))]
     pub protect_hosts: Option<bool>,
     /// Labels of every node that khactl runs.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
