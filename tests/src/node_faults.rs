@@ -34,7 +34,7 @@ pub enum NodeFault {
     DamagedCheckpoints,
     /// The sandbox image and the Pods' image, which no registry has.
     DeletedImages,
-    /// The files that khanode renders.
+    /// The files that khanode renders, and those that reserve the Pods' addresses.
     DeletedConfiguration,
     DeletedCertificates,
     /// As by a reload of Debian's nftables.service.
@@ -133,10 +133,23 @@ impl Cluster {
                 );
                 Ok(())
             }
-            NodeFault::DeletedConfiguration => self.delete_and_await(
-                node,
-                "containerd.toml kubelet.yaml kubelet.conf cni/*.conflist",
-            ),
+            NodeFault::DeletedConfiguration => {
+                let show = "cd /run/khactl-node/ipam/khactl && grep -r '' [0-9]*";
+                let reserved = self.sh(node, &format!("{show} && rm -r /run/khactl-node/ipam"));
+                try_until(SOON, || {
+                    let restored = self.run(node, "sh", &["-c", show]).stdout;
+                    (!restored.is_empty()
+                        && restored
+                            .lines()
+                            .all(|line| reserved.lines().any(|old| old.trim() == line.trim())))
+                    .then_some(())
+                })
+                .context("the Pods' addresses are not reserved again")?;
+                self.delete_and_await(
+                    node,
+                    "containerd.toml kubelet.yaml kubelet.conf cni/*.conflist",
+                )
+            }
             NodeFault::DeletedCertificates => self.delete_and_await(
                 node,
                 "pki/agent.crt pki/agent-ca.crt pki/ca.crt pki/kubelet.pem",

@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::error::Result;
 use crate::{containers, tool};
 
-const NETWORK: &str = "khactl";
+pub(crate) const NETWORK: &str = "khactl";
 const CHAIN: &str = "CNI-HOSTPORT-DNAT";
 
 /// An entry of the CNI cache that has port mappings.
@@ -22,7 +22,10 @@ struct Sandbox {
 
 impl Sandbox {
     fn parse(text: &str) -> Option<Self> {
-        let entry: Value = serde_json::from_str(text).ok()?;
+        Self::of(serde_json::from_str(text).ok()?)
+    }
+
+    fn of(entry: Value) -> Option<Self> {
         entry["capabilityArgs"]["portMappings"].get(0)?;
         let id = entry["containerId"].as_str()?.to_owned();
         (entry["networkName"] == NETWORK).then_some(Self { id, entry })
@@ -79,11 +82,21 @@ fn cache_files(config: &Config) -> Vec<PathBuf> {
 }
 
 /// The cache outlives a reboot, so only runc shows which sandboxes exist.
-fn running(config: &Config) -> Vec<Sandbox> {
+pub(crate) fn running_entries(config: &Config) -> Vec<Value> {
     let ids = containers::ids(config);
     let files = cache_files(config).into_iter();
-    let sandboxes = files.filter_map(|file| Sandbox::parse(&tool::text(file)));
-    sandboxes.filter(|one| ids.contains(&one.id)).collect()
+    let entries = files.filter_map(|file| serde_json::from_str::<Value>(&tool::text(file)).ok());
+    let runs = |entry: &Value| ids.iter().any(|id| entry["containerId"] == id.as_str());
+    entries
+        .filter(|entry| entry["networkName"] == NETWORK && runs(entry))
+        .collect()
+}
+
+fn running(config: &Config) -> Vec<Sandbox> {
+    running_entries(config)
+        .into_iter()
+        .filter_map(Sandbox::of)
+        .collect()
 }
 
 /// The sandboxes whose rules the kernel lacks.

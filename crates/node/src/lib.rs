@@ -17,6 +17,7 @@ mod error;
 mod host_ports;
 mod join;
 mod link;
+mod pod_addresses;
 mod preflight;
 mod render;
 mod reset;

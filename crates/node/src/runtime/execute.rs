@@ -84,11 +84,8 @@ impl Runtime {
                     .context("remove a registry mirror")
             }
             Effect::AddPlugins => settings::add_plugins(&node).await,
-            Effect::LinkSocket => {
-                settings::link_socket(config)?;
-                // The kubelet looks for it only when it starts.
-                self.stop_process(Daemon::Kubelet).await
-            }
+            // A running kubelet finds it at its next start. A restart now could make ready Pods unready for a moment.
+            Effect::LinkSocket => settings::link_socket(config),
             Effect::Start(daemon) => self.start_process(*daemon, observed).await,
             Effect::Stop(daemon) => self.stop_process(*daemon).await,
             Effect::ResetRuntime => self.reset_runtime().await,

@@ -18,7 +18,7 @@ use crate::credentials::{self, KUBELET_PEM};
 use crate::error::NodeError;
 use crate::render::{self, Platform};
 use crate::state::{MEMBERSHIP, Membership};
-use crate::{bundle, containers, host_ports, settings, store, tool};
+use crate::{bundle, containers, host_ports, pod_addresses, settings, store, tool};
 
 const PORTS_INTERVAL_MS: u64 = 20_000;
 
@@ -144,6 +144,9 @@ impl Runtime {
             }
         }
         files.retain(|name, text| self.node.read(name) != *text);
+        if desired.network.is_some() {
+            files.extend(pod_addresses::lost_reservations(&self.node.config));
+        }
         // The link may be storing a newer one, so only a file that has no valid contents is replaced.
         if serde_json::from_str::<Membership>(&self.node.read(MEMBERSHIP)).is_err() {
             let membership = serde_json::to_string(&self.node.current()).ok();

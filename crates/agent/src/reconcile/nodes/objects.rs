@@ -6,7 +6,8 @@ use khactl_model::nodes::NodeObject;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, RecordCommand};
 use khactl_plan::nodes::{
-    deletes_object, has_kubelet, labels, needs_fresh_objects, pod_range_changes, taints,
+    deletes_object, has_kubelet, labels, members_run_kubelets, needs_fresh_objects,
+    pod_range_changes, taints,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use crate::time;
 
 /// The objects count as unknown once the API has not answered for this long.
 const UNKNOWN_AFTER_MS: u64 = 30_000;
+const WORKERS_INTERVAL_MS: u64 = 30_000;
 /// Writes that take longer continue in the next pass, so that the list stays fresh.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -42,6 +44,13 @@ pub(super) async fn run(member: &Member) {
         drop(state);
         if !is_urgent && spec.nodes.is_none() {
             publish(member, None);
+            // A worker may join under the name of a former node.
+            if now_ms >= tried_ms + WORKERS_INTERVAL_MS {
+                tried_ms = now_ms;
+                if let Ok(api) = api(member).await {
+                    bar_removed(member, &api, &spec, &[]).await;
+                }
+            }
             continue;
         }
         // A list costs more in a large cluster.
@@ -58,7 +67,7 @@ pub(super) async fn run(member: &Member) {
             continue;
         };
         (count, failing_since_ms) = (nodes.len() as u64, None);
-        let barred = bar_removed(member, &api, &nodes).await;
+        let barred = bar_removed(member, &api, &spec, &nodes).await;
         let changed = update_records(member, &spec, &nodes, &barred).await;
         let writes = update_objects(member, &api, &spec, &nodes, &removable, &barred);
         pending = !tokio::time::timeout(WRITE_TIMEOUT, writes)
@@ -90,7 +99,12 @@ fn marks_of_all_revisions(state: &ClusterState) -> Vec<String> {
 }
 
 /// Keeps the kubelets of removed hosts out. Returns the removed hosts that need not wait for that any longer.
-async fn bar_removed(member: &Member, api: &Api, nodes: &[ManagedNode]) -> BTreeSet<String> {
+async fn bar_removed(
+    member: &Member,
+    api: &Api,
+    spec: &ClusterSpec,
+    nodes: &[ManagedNode],
+) -> BTreeSet<String> {
     let state = member.cluster.state();
     let (removed, records) = (
         state.nodes.removed.clone(),
@@ -100,16 +114,11 @@ async fn bar_removed(member: &Member, api: &Api, nodes: &[ManagedNode]) -> BTree
     if state.feature_level < 3 {
         return removed;
     }
-    let key_pin = |name: &str| {
-        nodes
-            .iter()
-            .find(|node| node.name() == name)
-            .map_or("", ManagedNode::key_pin)
+    let is_own = |name: &&str| match nodes.iter().find(|node| node.name() == *name) {
+        None if members_run_kubelets(spec) => true,
+        node => deletes_object(&state, name, node.map_or("", ManagedNode::key_pin)),
     };
-    let names = removed.iter().map(String::as_str);
-    let own = names
-        .filter(|name| deletes_object(&state, name, key_pin(name)))
-        .collect();
+    let own = removed.iter().map(String::as_str).filter(is_own).collect();
     drop(state);
     match removed_nodes::update(
         api,
