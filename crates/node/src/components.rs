@@ -22,8 +22,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) type LogStream =
     Pin<Box<dyn Stream<Item = std::result::Result<LogChunk, Status>> + Send>>;
 
-/// The process that a request names, if this host runs it.
-fn select(node: &Node, context: &str, component: &str, host: &str) -> Result<ProcessName> {
+/// The process that a request names, if this host runs it. Otherwise the error has the code `unknown`.
+fn select(
+    node: &Node,
+    context: &str,
+    component: &str,
+    host: &str,
+    unknown: &'static str,
+) -> Result<ProcessName> {
     let refused =
         |code, cause: String, advice: &str| Err(NodeError::new(code, context, cause, advice));
     let own = node.current().name;
@@ -35,7 +41,7 @@ fn select(node: &Node, context: &str, component: &str, host: &str) -> Result<Pro
     match names.into_iter().find(|name| name.as_str() == component) {
         Some(name) if node.config.owns_kubelet() => Ok(name),
         _ => refused(
-            codes::COMPONENT_UNKNOWN,
+            unknown,
             format!("khactl runs no `{component}` on this host"),
             "run the command on a host that `khactl node list` shows",
         ),
@@ -45,7 +51,13 @@ fn select(node: &Node, context: &str, component: &str, host: &str) -> Result<Pro
 /// Containers keep running. The runtime's loop starts the process again.
 pub(crate) async fn restart(node: &Node, request: &RestartRequest, steps: &Steps) -> Result<()> {
     let context = format!("restart {}", request.component);
-    let name = select(node, &context, &request.component, &request.host)?;
+    let name = select(
+        node,
+        &context,
+        &request.component,
+        &request.host,
+        codes::RESTART_COMPONENT_UNKNOWN,
+    )?;
     let step = format!("restart-{name}");
     show(steps, &step, State::Started, "").await;
     let processes = node.processes().await?;
@@ -87,7 +99,13 @@ pub(crate) async fn restart(node: &Node, request: &RestartRequest, steps: &Steps
 
 pub(crate) async fn logs(node: &Node, request: &LogsRequest) -> Result<LogStream> {
     const CONTEXT: &str = "read a component's log";
-    let name = select(node, CONTEXT, &request.component, &request.host)?;
+    let name = select(
+        node,
+        CONTEXT,
+        &request.component,
+        &request.host,
+        codes::COMPONENT_UNKNOWN,
+    )?;
     let unreadable = |error: HostError| {
         NodeError::new(
             codes::LOG_UNREADABLE,

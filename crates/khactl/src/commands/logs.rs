@@ -3,7 +3,7 @@
 use khactl_proto::v1::LogsRequest;
 
 use crate::cli::LogsArgs;
-use crate::commands::restart::runs_under_khanode;
+use crate::commands::restart::khanode_for;
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::bytes;
@@ -21,8 +21,8 @@ pub(super) async fn run(agent: &Agent, args: &LogsArgs) -> Result<(), Failure> {
             u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
         }),
     };
-    let answer = if runs_under_khanode(&args.component) {
-        agent.khanode().await?.1.logs(request).await
+    let answer = if let Some((_, mut khanode)) = khanode_for(agent, &args.component).await? {
+        khanode.logs(request).await
     } else {
         agent.connect().await?.logs(request).await
     };

@@ -4,6 +4,8 @@ use std::io::{self, IsTerminal};
 
 use khactl_errors::codes;
 use khactl_proto::v1::RestartRequest;
+use khactl_proto::v1::node_agent_client::NodeAgentClient;
+use tonic::transport::Channel;
 
 use crate::cli::RestartArgs;
 use crate::commands::confirmation::confirm;
@@ -18,8 +20,7 @@ pub(super) async fn run(agent: &Agent, args: &RestartArgs, output: Output) -> Re
         host: args.host.clone().unwrap_or_default(),
         accept_interruption,
     };
-    if runs_under_khanode(&args.component) {
-        let (khanode, mut client) = agent.khanode().await?;
+    if let Some((khanode, mut client)) = khanode_for(agent, &args.component).await? {
         return operation::follow(
             "restart",
             &khanode,
@@ -37,8 +38,18 @@ pub(super) async fn run(agent: &Agent, args: &RestartArgs, output: Output) -> Re
     confirm_interruption("restart", args.yes, restart).await
 }
 
-pub(super) fn runs_under_khanode(component: &str) -> bool {
-    ["kubelet", "containerd"].contains(&component)
+/// Connects to khanode if the component is one of its own. On a member without khanode, khad refuses the name.
+pub(super) async fn khanode_for(
+    agent: &Agent,
+    component: &str,
+) -> Result<Option<(Agent, NodeAgentClient<Channel>)>, Failure> {
+    if !["kubelet", "containerd"].contains(&component) {
+        return Ok(None);
+    }
+    match agent.khanode().await {
+        Err(_) if agent.connect().await.is_ok() => Ok(None),
+        outcome => outcome.map(Some),
+    }
 }
 
 /// Runs a command. If the agent reports that it would interrupt service, asks the operator and runs it again.
