@@ -14,9 +14,9 @@ use tonic::Status;
 
 use crate::error::{Context, NodeError, Result};
 use crate::join::{Steps, show};
+use crate::runtime::STOP_GRACE;
 use crate::state::Node;
 
-const STOP_GRACE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) type LogStream =

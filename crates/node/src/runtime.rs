@@ -33,7 +33,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const STARTING_INTERVAL: Duration = Duration::from_millis(200);
 /// After effects, whose result the next facts show.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
-const STOP_GRACE: Duration = Duration::from_secs(10);
+pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
 
 struct Runtime {
     node: Arc<Node>,
