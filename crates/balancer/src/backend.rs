@@ -181,8 +181,8 @@ impl Backend {
         state.health.set_thresholds(health.rise, health.fall);
     }
 
-    /// A snapshot for backend selection. Loopback clients prefer the local backend.
-    pub(crate) fn candidate(&self, by_loopback: bool) -> Candidate {
+    /// A snapshot for backend selection. `prefers` says whether the client tries preferred backends first.
+    pub(crate) fn candidate(&self, prefers: bool) -> Candidate {
         let state = self.state();
         Candidate {
             address: self.address,
@@ -190,7 +190,7 @@ impl Backend {
             healthy: state.health.is_healthy(),
             suspect: state.suspicion.is_suspect(),
             draining: state.config.draining,
-            preferred: by_loopback && state.config.local,
+            preferred: prefers && state.config.preferred,
             open: self.counters.open.load(Ordering::Relaxed),
         }
     }
@@ -232,6 +232,15 @@ impl Backend {
                 "backend deprioritized until it responds"
             );
         }
+        self.recheck.notify_one();
+    }
+
+    /// Like [`Self::suspect`] for a node, without a log line: while a Pod is lost, every second connection fails and the next succeeds.
+    pub(crate) fn connect_failed(&self) {
+        self.counters
+            .connects_failed
+            .fetch_add(1, Ordering::Relaxed);
+        self.state().suspicion.observe(Evidence::ConnectFailed);
         self.recheck.notify_one();
     }
 

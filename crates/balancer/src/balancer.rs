@@ -12,10 +12,10 @@ use tokio::sync::watch;
 use crate::backend::{Backend, BackendStatus, Choice};
 use crate::check_history::CheckHistory;
 use crate::clients::{Client, ClientSet, Clients};
-use crate::config::{BalancerConfig, Limits, Method};
+use crate::config::{BalancerConfig, Limits, Method, Network};
 use crate::half_open::{HalfOpen, HalfOpenClients};
 use crate::limit::{ConnectionLimit, descriptor_capacity, limit};
-use crate::permits::Permits;
+use crate::permits::{Permit, Permits};
 use crate::pick::{Candidate, Picker};
 use crate::proxy;
 use crate::retry_history::RetryHistory;
@@ -51,8 +51,6 @@ pub(crate) struct Shared {
     pub(crate) config: watch::Sender<BalancerConfig>,
     pub(crate) stop: watch::Sender<Option<Duration>>,
     pub(crate) permits: Permits,
-    /// The number of connections that the open file limit allows.
-    descriptor_capacity: usize,
     half_open: Arc<HalfOpenClients>,
     /// True while any backend is healthy.
     any_healthy: watch::Sender<bool>,
@@ -70,6 +68,10 @@ struct Current {
     backends_speak_tls: bool,
     no_replay: bool,
     proxy_protocol: bool,
+    has_nodes: bool,
+    allowed: Vec<Network>,
+    /// The number of connections that the open file limit allows.
+    descriptor_capacity: usize,
     limits: Limits,
     limit: Option<ConnectionLimit>,
     backends: Vec<Arc<Backend>>,
@@ -80,17 +82,24 @@ impl Balancer {
     /// Creates a balancer without listeners; the caller must run the task. `descriptors` is the process's open file limit, which caps
     /// the number of connections regardless of the configuration.
     pub fn new(descriptors: u64) -> (Self, BalancerTask) {
+        Self::with_clients(descriptors, Clients::default())
+    }
+
+    /// Like `new`, for one of several balancers that list their clients together.
+    pub fn with_clients(descriptors: u64, clients: Clients) -> (Self, BalancerTask) {
         let shared = Arc::new(Shared {
             config: watch::Sender::new(BalancerConfig::default()),
             stop: watch::Sender::new(None),
             permits: Permits::default(),
-            descriptor_capacity: descriptor_capacity(descriptors),
             half_open: Arc::default(),
             any_healthy: watch::Sender::new(false),
-            current: Mutex::default(),
+            current: Mutex::new(Current {
+                descriptor_capacity: descriptor_capacity(descriptors),
+                ..Current::default()
+            }),
             problems: Mutex::default(),
             suspensions: Suspensions::default(),
-            clients: Clients::default(),
+            clients,
             listener_cuts: Mutex::default(),
         });
         let task = BalancerTask::new(shared.clone());
@@ -104,6 +113,18 @@ impl Balancer {
             *present = config;
             changed
         });
+    }
+
+    /// Changes the number of descriptors that this balancer may use.
+    pub fn set_descriptors(&self, descriptors: u64) {
+        let capacity = descriptor_capacity(descriptors);
+        let mut current = self.shared.current();
+        if current.descriptor_capacity != capacity {
+            current.descriptor_capacity = capacity;
+            current.limit = None;
+            drop(current);
+            Permit::recount(&self.shared);
+        }
     }
 
     /// True while at least one backend is healthy.
@@ -194,7 +215,9 @@ impl Shared {
         current.proxy_protocol = config.proxy_protocol;
         current.no_replay = config.no_replay;
         current.limits = config.limits.clone();
-        let limit = limit(current.limits.connections, self.descriptor_capacity);
+        current.has_nodes = config.nodes.is_some();
+        current.allowed.clone_from(&config.allowed);
+        let limit = limit(current.limits.connections, current.descriptor_capacity);
         if limit.by_descriptors && current.limit != Some(limit) {
             tracing::warn!(
                 wanted = current.limits.connections,
@@ -214,8 +237,8 @@ impl Shared {
 
     /// Returns the backends in the order to try them. Omits those that failed this client, and puts those that it abandoned last.
     pub(crate) fn order(&self, client: &Client, history: &RetryHistory) -> Vec<Choice> {
-        let by_loopback = client.listener.ip().is_loopback();
         let mut current = self.current();
+        let prefers = current.has_nodes || client.listener.ip().is_loopback();
         let Current {
             method,
             backends,
@@ -228,7 +251,7 @@ impl Shared {
             .collect();
         let candidates: Vec<Candidate> = backends
             .iter()
-            .map(|backend| backend.candidate(by_loopback))
+            .map(|backend| backend.candidate(prefers))
             .collect();
         let mut order: Vec<Choice> = picker
             .order(*method, &candidates, client.address.ip())
@@ -255,7 +278,18 @@ impl Shared {
         let current = self.current();
         current
             .limit
-            .unwrap_or_else(|| limit(current.limits.connections, self.descriptor_capacity))
+            .unwrap_or_else(|| limit(current.limits.connections, current.descriptor_capacity))
+    }
+
+    /// Whether the backends are a Service's node ports.
+    pub(crate) fn has_nodes(&self) -> bool {
+        self.current().has_nodes
+    }
+
+    pub(crate) fn allows(&self, client: IpAddr) -> bool {
+        let current = self.current();
+        let mut networks = current.allowed.iter();
+        current.allowed.is_empty() || networks.any(|network| network.contains(client))
     }
 
     /// Tracks a new client as half-open.

@@ -19,7 +19,8 @@ use tokio::time::timeout;
 
 use crate::backend::{Backend, Unready};
 use crate::check_history::Failure;
-use crate::config::{BalancerConfig, HealthConfig};
+use crate::config::{BalancerConfig, HealthConfig, NodeCheck};
+use crate::node_check::{declined, reach};
 use crate::proxy;
 
 /// The response size limit; a healthy API server returns `ok`.
@@ -33,6 +34,7 @@ pub(crate) struct Check {
     backend: Arc<Backend>,
     health: HealthConfig,
     proxy_protocol: bool,
+    nodes: Option<NodeCheck>,
     tls: Option<Arc<ClientConfig>>,
 }
 
@@ -52,23 +54,39 @@ impl Check {
             backend,
             health: wanted.health.clone(),
             proxy_protocol: wanted.proxy_protocol,
+            nodes: wanted.nodes,
             tls,
         }
     }
 
-    /// Sends one request, reusing `kept` if it is still open. Returns the connection on success.
+    /// Sends one request, reusing `kept` if it is still open. Returns the connection to keep on success.
     pub(crate) async fn send(
         &self,
         kept: Option<IdleConnection>,
-    ) -> Result<IdleConnection, Unready> {
+    ) -> Result<Option<IdleConnection>, Unready> {
+        if let Some(check) = self.nodes {
+            return self.send_to_node(check).await.map(|()| None);
+        }
         let kept = kept.filter(|kept| !kept.requests.is_closed() && kept.requests.is_ready());
         let deadline = self.health.timeout;
         match timeout(deadline, self.exchange(kept)).await {
-            Ok(answer) => answer,
+            Ok(answer) => answer.map(Some),
             Err(_elapsed) => Err(Unready {
                 why: format!("no answer within {} ms", deadline.as_millis()),
                 kind: Failure::Silent,
             }),
+        }
+    }
+
+    /// Uses a new connection, because only the answer to a SYN shows whether the node itself is up.
+    async fn send_to_node(&self, check: NodeCheck) -> Result<(), Unready> {
+        let Some(stream) = reach(&self.backend, check, &self.health).await? else {
+            return Ok(());
+        };
+        let request = async { self.exchange(Some(self.begin_http(stream).await?)).await };
+        match timeout(self.health.timeout, request).await {
+            Ok(answer) => answer.map(drop).map_err(|unready| declined(unready.why)),
+            Err(_elapsed) => Err(declined("no answer to the request".to_owned())),
         }
     }
 
@@ -123,6 +141,11 @@ impl Check {
                 .await
                 .map_err(|cause| format!("connecting failed: {cause}"))?;
         }
+        self.begin_http(stream).await
+    }
+
+    async fn begin_http(&self, stream: TcpStream) -> Result<IdleConnection, String> {
+        let address = self.backend.address();
         let tls = self.tls.clone().map(|tls| Tls::for_address(tls, address));
         let (requests, driver) = Connection::over(stream, tls)
             .await

@@ -29,6 +29,8 @@ pub(crate) enum Failure {
     Busy,
     /// It finishes in-flight requests and accepts no new ones.
     ShuttingDown,
+    /// It is a node that answers, and wants no new connections.
+    Declined,
 }
 
 /// The timestamps of one backend's check results, on CLOCK_MONOTONIC.
@@ -42,8 +44,8 @@ pub(crate) struct CheckHistory {
     last_failure: Duration,
     /// When it first reported shutting down. It soon stops accepting connections, but finishes the open ones.
     shutdown: Option<Duration>,
-    /// Whether the last failed check found it busy.
-    busy: bool,
+    /// How the last failed check failed.
+    failure: Option<Failure>,
 }
 
 impl CheckHistory {
@@ -65,7 +67,7 @@ impl CheckHistory {
 
     /// Records how a check failed.
     pub(crate) fn note_failure(&mut self, kind: Failure, now: Duration) {
-        self.busy = kind == Failure::Busy;
+        self.failure = Some(kind);
         if kind == Failure::ShuttingDown {
             self.shutdown.get_or_insert(now);
         }
@@ -77,7 +79,8 @@ impl CheckHistory {
         let in_grace = self
             .shutdown
             .is_some_and(|since| now < since + SHUTDOWN_GRACE)
-            || (self.busy && now < self.changed_at + BUSY_GRACE);
+            || (self.failure == Some(Failure::Busy) && now < self.changed_at + BUSY_GRACE)
+            || self.failure == Some(Failure::Declined);
         !in_grace && healthy.changed_at <= self.last_failure && healthy.last_pass >= self.changed_at
     }
 }

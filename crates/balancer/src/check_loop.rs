@@ -42,7 +42,7 @@ pub(crate) async fn run_checks(
             Some((sent_at, bytes, was_cross_check, answer)) = in_flight.next() => {
                 let result = match answer {
                     Ok(connection) => {
-                        kept = Some(connection);
+                        kept = connection;
                         // One success is enough, so cancel the other pending checks.
                         in_flight.clear();
                         Ok(())

@@ -24,55 +24,64 @@ pub(crate) struct Client {
     pub(crate) cut: watch::Receiver<u64>,
 }
 
-/// The remote addresses of a balancer's connections. There is one VIP per IP family, so a client's address identifies its connection.
+/// Identifies a connection, because there is one VIP per IP family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Flow {
+    pub client: SocketAddr,
+    /// The port at the VIP.
+    pub port: u16,
+}
+
+/// A balancer's connections.
 #[derive(Debug, Default)]
 pub struct ClientSet {
-    open: BTreeSet<SocketAddr>,
+    open: BTreeSet<Flow>,
     /// Those that were open when the balancer reset connections, and when that was, on CLOCK_MONOTONIC.
-    cut: BTreeMap<SocketAddr, Duration>,
+    cut: BTreeMap<Flow, Duration>,
 }
 
 impl ClientSet {
-    pub fn is_open(&self, address: SocketAddr) -> bool {
-        self.open.contains(&address)
+    pub fn is_open(&self, flow: Flow) -> bool {
+        self.open.contains(&flow)
     }
 
     /// The clients that may consider themselves connected: the open ones first, then those whose reset may have been lost.
-    pub fn waiting(&self, now: Duration) -> impl Iterator<Item = SocketAddr> {
-        let cut = self.cut.iter().filter(move |(address, at)| {
-            now < **at + RESET_UNCERTAIN_FOR && !self.open.contains(address)
+    pub fn waiting(&self, now: Duration) -> impl Iterator<Item = Flow> {
+        let cut = self.cut.iter().filter(move |(flow, at)| {
+            now < **at + RESET_UNCERTAIN_FOR && !self.open.contains(flow)
         });
-        self.open
-            .iter()
-            .copied()
-            .chain(cut.map(|(address, _)| *address))
+        self.open.iter().copied().chain(cut.map(|(flow, _)| *flow))
     }
 
     fn note_cut(&mut self, now: Duration) {
         self.cut.retain(|_, at| now < *at + RESET_UNCERTAIN_FOR);
-        self.cut
-            .extend(self.open.iter().map(|address| (*address, now)));
+        self.cut.extend(self.open.iter().map(|flow| (*flow, now)));
     }
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct Clients(watch::Sender<ClientSet>);
+/// Records connections. Clones share the record.
+#[derive(Debug, Clone, Default)]
+pub struct Clients(watch::Sender<ClientSet>);
 
 /// Keeps a client in the set until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Listed<'a> {
     clients: &'a Clients,
-    address: SocketAddr,
+    flow: Flow,
 }
 
 impl Clients {
     /// `None` for a client of a loopback listener, whose connection cannot outlive this host.
     pub(crate) fn add(&self, address: SocketAddr, listener: SocketAddr) -> Option<Listed<'_>> {
+        let flow = Flow {
+            client: address,
+            port: listener.port(),
+        };
         let added =
-            !listener.ip().is_loopback() && self.0.send_if_modified(|set| set.open.insert(address));
+            !listener.ip().is_loopback() && self.0.send_if_modified(|set| set.open.insert(flow));
         added.then(|| Listed {
             clients: self,
-            address,
+            flow,
         })
     }
 
@@ -81,7 +90,7 @@ impl Clients {
         self.0.send_modify(|set| set.note_cut(now));
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<ClientSet> {
+    pub fn subscribe(&self) -> watch::Receiver<ClientSet> {
         self.0.subscribe()
     }
 }
@@ -90,7 +99,7 @@ impl Drop for Listed<'_> {
     fn drop(&mut self) {
         self.clients
             .0
-            .send_if_modified(|set| set.open.remove(&self.address));
+            .send_if_modified(|set| set.open.remove(&self.flow));
     }
 }
 
@@ -104,6 +113,10 @@ mod tests {
         let [vip, closes, reset] = [6443, 1, 2].map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
         drop(clients.add(closes, vip));
         let listed = clients.add(reset, vip);
+        let reset = Flow {
+            client: reset,
+            port: vip.port(),
+        };
         clients.note_cut(second(100));
         let waiting = |now| {
             clients

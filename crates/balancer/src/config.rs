@@ -1,6 +1,6 @@
 //! The balancer's desired state, which is always replaced as a whole.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// The desired state. Applying the same again changes nothing.
@@ -19,6 +19,42 @@ pub struct BalancerConfig {
     pub proxy_protocol: bool,
     /// Never send a client's TLS handshake to a second backend.
     pub no_replay: bool,
+    /// The backends are a Service's node ports, and are checked in this way. Their protocol is unknown, and the server may speak first,
+    /// so nothing is replayed and no client counts as half-open. A removed backend keeps its connections.
+    pub nodes: Option<NodeCheck>,
+    /// Clients outside these networks are reset. Empty allows all clients.
+    pub allowed: Vec<Network>,
+}
+
+/// How a node is checked, and on which port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeCheck {
+    /// Its kernel accepts or refuses a connection.
+    Reachable(u16),
+    /// A GET of the health path returns 2xx.
+    Http(u16),
+}
+
+/// The addresses that share the first `prefix` bits with `address`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Network {
+    pub address: IpAddr,
+    pub prefix: u8,
+}
+
+impl Network {
+    pub(crate) fn contains(self, client: IpAddr) -> bool {
+        let (common, bits) = match (self.address, client) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => {
+                ((own.to_bits() ^ other.to_bits()).leading_zeros(), 32)
+            }
+            (IpAddr::V6(own), IpAddr::V6(other)) => {
+                ((own.to_bits() ^ other.to_bits()).leading_zeros(), 128)
+            }
+            _ => return false,
+        };
+        common >= u32::from(self.prefix).min(bits)
+    }
 }
 
 /// Resource limits for clients.
@@ -57,7 +93,7 @@ pub enum Method {
     SourceHash,
 }
 
-/// One apiserver. Weight and the flags may change without disturbing a connection.
+/// One apiserver or node. Weight and the flags may change without disturbing a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackendConfig {
     /// The name of its host, for status and logs.
@@ -65,8 +101,8 @@ pub struct BackendConfig {
     pub address: SocketAddr,
     /// The relative weight; 0 counts as 1. Ignored by plain round robin.
     pub weight: u8,
-    /// It runs on this host: preferred for clients that come by loopback.
-    pub local: bool,
+    /// It is tried first: the API server of this host by clients that come by loopback, and a node by all clients.
+    pub preferred: bool,
     /// It is about to be stopped. Its connections stay open, and new ones go elsewhere if possible.
     pub draining: bool,
     /// With `draining`: its host is impaired. Its open connections are reset once another backend is available.

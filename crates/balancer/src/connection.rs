@@ -28,6 +28,7 @@ use crate::balancer::Shared;
 use crate::clients::Client;
 use crate::dial::{Link, dial};
 use crate::half_open::HalfOpen;
+use crate::node_dial::dial_nodes;
 use crate::permits::Permit;
 use crate::relay::relay;
 use crate::replay::ReplayBuffer;
@@ -102,7 +103,13 @@ pub(crate) async fn serve(
     let Ok(mut client) = accepted.register() else {
         return;
     };
+    if !shared.allows(client.address.ip()) {
+        return reset(&client.stream);
+    }
     let _listed = shared.clients.add(client.address, client.listener);
+    if shared.has_nodes() {
+        return Box::pin(serve_from_nodes(&shared, &mut client)).await;
+    }
     let mut half_open = Some(shared.track_half_open());
     let mut buffer = ReplayBuffer::default();
     let mut history = RetryHistory::default();
@@ -182,6 +189,23 @@ pub(crate) async fn serve(
                 buffer.forwarded = 0;
             }
         }
+    }
+}
+
+/// Serves a client of a Service. There is no opening phase, because either side may speak first, or not for hours.
+async fn serve_from_nodes(shared: &Shared, client: &mut Client) {
+    let order = shared.order(client, &RetryHistory::default());
+    let link = tokio::select! {
+        biased;
+        _ = client.cut.changed() => None,
+        link = dial_nodes(&order) => link,
+    };
+    drop(order);
+    match link.filter(|link| shared.send_proxy_header(client, &link.stream)) {
+        Some(mut link) => {
+            relay_to_close(client, &mut link, ReplayBuffer::default(), Vec::new()).await;
+        }
+        None => reset(&client.stream),
     }
 }
 
@@ -473,7 +497,7 @@ mod tests {
             host: "a".to_owned(),
             address: SocketAddr::from(([127, 0, 0, 1], 6443)),
             weight: 1,
-            local: false,
+            preferred: false,
             draining: false,
             evicted: false,
         };

@@ -41,7 +41,7 @@ pub(crate) struct Link {
 }
 
 /// A backend's index and the result of connecting to it.
-type Attempt = (usize, std::io::Result<Link>);
+pub(crate) type Attempt = (usize, std::io::Result<Link>);
 
 /// Connects to the first backend that accepts; `None` if all fail.
 pub(crate) async fn dial(order: &[Choice]) -> Option<Link> {
@@ -91,11 +91,11 @@ pub(crate) async fn dial(order: &[Choice]) -> Option<Link> {
 }
 
 /// The delay before the next backend is also tried. Grows with this backend's typical connect time.
-fn stagger(latency: Duration) -> Duration {
+pub(crate) fn stagger(latency: Duration) -> Duration {
     (latency * 3).clamp(STAGGER_MIN, STAGGER_MAX)
 }
 
-async fn attempt(index: usize, choice: &Choice) -> Attempt {
+pub(crate) async fn attempt(index: usize, choice: &Choice) -> Attempt {
     let backend = &choice.backend;
     let open = Open::count(backend);
     let stream = connect(backend.address()).await;
@@ -141,7 +141,7 @@ mod tests {
             host: "a".to_owned(),
             address: server.local_addr().expect("an address"),
             weight: 1,
-            local: false,
+            preferred: false,
             draining: false,
             evicted: false,
         };

@@ -1,5 +1,5 @@
-//! A TCP load balancer for API servers. It listens on the VIP and on loopback, forwards each connection to a healthy backend, and stops
-//! using a failed backend immediately.
+//! A TCP load balancer for API servers, and for the node ports of a Service. It listens on the VIP and on loopback, forwards each
+//! connection to a healthy backend, and stops using a failed backend immediately.
 //!
 //! [`Balancer`] is the handle; the caller runs [`BalancerTask`] on its runtime. The balancer never terminates TLS and manages neither
 //! the lease nor the VIP.
@@ -19,6 +19,8 @@ mod health;
 mod latency;
 mod limit;
 mod listener;
+mod node_check;
+mod node_dial;
 mod permits;
 mod pick;
 mod proxy;
@@ -36,10 +38,14 @@ mod worker;
 
 pub use backend::BackendStatus;
 pub use balancer::{Balancer, BalancerStatus, Suspension};
-pub use clients::ClientSet;
-pub use config::{BackendConfig, BalancerConfig, HealthConfig, Identity, Limits, Method, Scheme};
+pub use clients::{ClientSet, Clients, Flow};
+pub use config::{
+    BackendConfig, BalancerConfig, HealthConfig, Identity, Limits, Method, Network, NodeCheck,
+    Scheme,
+};
 pub use error::BalancerError;
 pub use health::Health;
+pub use node_dial::NODE_CLIENT_DESCRIPTORS;
 pub use pick::{Candidate, Picker};
 pub use suspicion::{Evidence, Suspicion};
 pub use task::BalancerTask;

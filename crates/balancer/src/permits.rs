@@ -115,15 +115,18 @@ fn report_saturation(shared: &Shared, waits: bool) {
     let max = limit.connections;
     if taken >= unreserved(max) {
         *saturated = true;
-        shared.set_problem("connections", Some(saturation_message(limit)));
+        let message = saturation_message(limit, shared.has_nodes());
+        shared.set_problem("connections", Some(message));
     } else if taken <= max - max / 8 {
         *saturated = false;
         shared.set_problem("connections", None);
     }
 }
 
-fn saturation_message(limit: ConnectionLimit) -> String {
-    let why = if limit.by_descriptors {
+fn saturation_message(limit: ConnectionLimit, of_service: bool) -> String {
+    let why = if of_service {
+        "on this port"
+    } else if limit.by_descriptors {
         "by the limit on open files (`balancer.limits.connections` allows more)"
     } else {
         "by `balancer.limits.connections`"

@@ -16,7 +16,7 @@ use crate::backend::Backend;
 use crate::balancer::Shared;
 use crate::check::Check;
 use crate::check_loop::run_checks;
-use crate::config::{BalancerConfig, HealthConfig, Scheme};
+use crate::config::{BalancerConfig, HealthConfig, NodeCheck, Scheme};
 use crate::connection::{self, Accepted};
 use crate::error::BalancerError;
 use crate::listener::{accept_one, listen};
@@ -49,7 +49,7 @@ struct Running {
     /// Tasks that wait for the clients of suspended addresses to close.
     close_waiters: JoinSet<()>,
     /// What the checks were started with, so that they are restarted only for a change.
-    checked: Option<(HealthConfig, bool, Vec<SocketAddr>)>,
+    checked: Option<(HealthConfig, bool, Option<NodeCheck>, Vec<SocketAddr>)>,
 }
 
 impl BalancerTask {
@@ -200,7 +200,12 @@ impl BalancerTask {
         self.listen(wanted, running);
         Permit::recount(&self.shared);
         let addresses = wanted.backends.iter().map(|b| b.address).collect();
-        let checked = Some((wanted.health.clone(), wanted.proxy_protocol, addresses));
+        let checked = Some((
+            wanted.health.clone(),
+            wanted.proxy_protocol,
+            wanted.nodes,
+            addresses,
+        ));
         if running.checked != checked {
             running.checked = checked;
             // Wait for the old checks to exit, so that none reports a stale result.
@@ -221,7 +226,9 @@ impl BalancerTask {
             backend.configure(config, &wanted.health);
             backends.push(backend);
         }
-        for gone in self.shared.replace_backends(wanted, backends) {
+        let removed = self.shared.replace_backends(wanted, backends);
+        // A node leaves the list when its last Pod begins to stop, and that Pod may still finish its requests.
+        for gone in removed.iter().filter(|_| wanted.nodes.is_none()) {
             gone.cut();
         }
     }

@@ -1,6 +1,7 @@
 //! Validates the configuration that khad pushes. Nothing acts on a pushed value that has not passed through here.
 
 mod balancer;
+mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -13,6 +14,8 @@ use crate::error::VipError;
 use crate::fence::{FENCED_MAX, ProcessId};
 use crate::lease::{Member, PushedConfig};
 use crate::on_acquire::Hook;
+
+pub(crate) use services::{WantedPort, WantedServices};
 
 /// Most members of the lease; its acceptors are arrays of this size.
 const MEMBERS_MAX: usize = 9;
@@ -368,7 +371,7 @@ mod tests {
             .balancer
             .backends
             .iter()
-            .map(|backend| (backend.weight, backend.local, backend.draining))
+            .map(|backend| (backend.weight, backend.preferred, backend.draining))
             .collect();
         assert_eq!(backends, [(1, true, true), (100, false, false)]);
         assert_eq!(

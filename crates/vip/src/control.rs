@@ -10,6 +10,7 @@ mod tenure;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -23,7 +24,7 @@ use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::address::{HostSettings, Leftover, Netlink, Target, Vip, clear_neighbours};
-use crate::config::{Wanted, WantedLease};
+use crate::config::{Wanted, WantedLease, WantedServices};
 use crate::error::VipError;
 use crate::gate::Gate;
 use crate::instance::{Instance, InstanceSpec};
@@ -31,6 +32,7 @@ use crate::lease::Fitness;
 use crate::on_acquire::Runner;
 use crate::orphans::Orphans;
 use crate::problem::Problem;
+use crate::services::Services;
 
 use add_failure::AddFailure;
 use guard::is_guarded;
@@ -54,6 +56,7 @@ pub struct Control {
     boot_id: [u8; 16],
     balancer: Balancer,
     pub(crate) orphans: Orphans,
+    pub(crate) services: Services,
     pub(crate) on_acquire: Runner,
     leftover: Leftover,
     /// Notified when the instance may have been replaced, so that the loop watches the new one.
@@ -121,7 +124,12 @@ impl State {
 
 impl Control {
     /// Cleans up after a predecessor (P10). Nothing is served until the first config push.
-    pub fn new(run_dir: PathBuf, boot_id: [u8; 16], balancer: Balancer) -> Result<Self, VipError> {
+    pub fn new(
+        run_dir: PathBuf,
+        boot_id: [u8; 16],
+        balancer: Balancer,
+        descriptors: u64,
+    ) -> Result<Self, VipError> {
         // If the old gate cannot be closed, the new gate replaces it or its deadline passes.
         if let Err(error) = Gate::leftover() {
             tracing::warn!("{}", chain(&error));
@@ -136,6 +144,7 @@ impl Control {
             run_dir,
             boot_id,
             orphans: Orphans::new(&balancer),
+            services: Services::new(descriptors),
             on_acquire: Runner::new(),
             balancer,
             leftover,
@@ -166,6 +175,21 @@ impl Control {
         self.instance_changed.notify_one();
         let problems = state.problems.iter();
         Ok(problems.map(|problem| problem.text.clone()).collect())
+    }
+
+    /// Applies the Services' ports. Returns false before the first configuration, which has the VIPs and the API's port.
+    pub async fn configure_services(
+        &self,
+        pushed: &v1::VipServicesRequest,
+    ) -> Result<bool, VipError> {
+        let state = self.state.lock().await;
+        let Some(wanted) = &state.wanted else {
+            return Ok(false);
+        };
+        let vips: Vec<IpAddr> = wanted.vips.iter().map(|vip| vip.address).collect();
+        let services = WantedServices::new(pushed, &wanted.balancer)?;
+        self.services.configure(services, &vips, &self.balancer)?;
+        Ok(true)
     }
 
     /// Hands the VIP over to `successor`, and returns true if this host held it. This host does not reacquire it for `hold_off`; with
@@ -314,6 +338,7 @@ impl Control {
                 self.on_acquire.set(None);
                 state.unguarded = Some(self.block_local_clients().await);
                 self.orphans.lost();
+                self.services.orphans.lost();
                 self.stop_instance(instance).await;
                 state.held = false;
                 // An add failure does not apply to the new targets.
@@ -412,10 +437,11 @@ impl Control {
 
     /// Resets the VIP's clients before the handover, after which no reset could be sent. The lease thread waits briefly for this. New
     /// clients are refused until the returned guard is dropped.
-    fn suspend(&self, instance: &Instance) -> Suspension {
-        let client_reset = instance.client_reset();
-        self.balancer
-            .suspend(instance.spec.addresses(), move || drop(client_reset))
+    fn suspend(&self, instance: &Instance) -> Vec<Suspension> {
+        let (vips, client_reset) = (instance.spec.addresses(), Arc::new(instance.client_reset()));
+        let mut suspensions = self.services.suspend(&vips, &client_reset);
+        suspensions.push(self.balancer.suspend(vips, move || drop(client_reset)));
+        suspensions
     }
 
     /// Refuses loopback clients, and returns once all their connections are closed.
@@ -432,6 +458,7 @@ impl Control {
     fn reset_clients(&self, instance: &Instance) {
         for address in instance.spec.addresses() {
             self.balancer.reset_clients_of(address);
+            self.services.reset_clients_of(address);
         }
     }
 

@@ -18,3 +18,4 @@ mod reason;
 pub mod release;
 pub mod run;
 pub mod service;
+mod services;

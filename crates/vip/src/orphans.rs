@@ -14,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::Stream;
-use khactl_balancer::{Balancer, ClientSet};
+use khactl_balancer::{Balancer, ClientSet, Flow};
 use khactl_proto::v1;
 use khactl_sys::clock::{boottime, monotonic};
 use tokio::sync::{Notify, watch};
@@ -53,6 +53,8 @@ struct Tenure {
 /// The clients of this host and of previous holders.
 #[derive(Debug)]
 pub(crate) struct Orphans {
+    /// These are the clients of Services, whose lists name the ports.
+    of_services: bool,
     own: watch::Receiver<ClientSet>,
     shared: Mutex<SharedClients>,
     /// Signals that another host's list was recorded.
@@ -66,8 +68,16 @@ impl Orphans {
         Self::with_clients(balancer.clients())
     }
 
+    pub(crate) fn of_services(own: watch::Receiver<ClientSet>) -> Self {
+        Self {
+            of_services: true,
+            ..Self::with_clients(own)
+        }
+    }
+
     fn with_clients(own: watch::Receiver<ClientSet>) -> Self {
         Self {
+            of_services: false,
             own,
             shared: Mutex::default(),
             arrived: Notify::new(),
@@ -130,7 +140,8 @@ impl Orphans {
     /// This host's clients, for as long as it holds the VIP.
     pub(crate) fn lists(&self) -> impl Stream<Item = v1::VipClientList> + use<> {
         let start = (self.tenure.subscribe(), self.own.clone(), None);
-        futures::stream::unfold(start, |(mut tenure, mut own, pause)| async move {
+        let of_services = self.of_services;
+        futures::stream::unfold(start, move |(mut tenure, mut own, pause)| async move {
             if let Some(pause) = pause {
                 sleep(pause).await;
                 let _unchanged = timeout(SHARE_AGAIN, own.changed()).await;
@@ -142,14 +153,15 @@ impl Orphans {
                 .as_ref()?
                 .host_id;
             // The balancer waits while the set is borrowed, so it is only copied here.
-            let clients: Vec<SocketAddr> = own
+            let clients: Vec<Flow> = own
                 .borrow_and_update()
                 .waiting(monotonic())
                 .take(list::CLIENTS_MAX)
                 .collect();
             let pause =
                 SHARE_PAUSE.max(SHARE_PAUSE_PER_CLIENT * u32::try_from(clients.len()).ok()?);
-            Some((list::encode(host_id, &clients), (tenure, own, Some(pause))))
+            let list = list::encode(host_id, &clients, of_services);
+            Some((list, (tenure, own, Some(pause))))
         })
     }
 
@@ -187,12 +199,18 @@ impl Orphans {
     }
 
     async fn probe_all(&self, listeners: &[SocketAddr], rounds_ms: &[u64]) {
-        let (clients, as_of) = (self.shared().all(), boottime());
+        let (mut clients, as_of) = (self.shared().all(), boottime());
+        for flow in clients
+            .iter_mut()
+            .filter(|flow| flow.port == list::API_PORT)
+        {
+            flow.port = listeners.first().map_or(0, SocketAddr::port);
+        }
         let mut probers = Vec::new();
         for listener in listeners {
             if clients
                 .iter()
-                .any(|client| client.is_ipv4() == listener.is_ipv4())
+                .any(|flow| flow.client.is_ipv4() == listener.is_ipv4())
             {
                 probers.extend(bind(*listener).await);
             }
@@ -243,7 +261,11 @@ mod tests {
         let mut reset = std::pin::pin!(orphans.reset());
         assert!(reset.as_mut().now_or_never().is_none());
 
-        assert!(orphans.remember(&list::encode(1, &[([10, 0, 0, 7], 40_000).into()])));
+        let flow = Flow {
+            client: ([10, 0, 0, 7], 40_000).into(),
+            port: 6443,
+        };
+        assert!(orphans.remember(&list::encode(1, &[flow], false)));
         assert_eq!(orphans.recorded(), 1);
         let forgotten = async {
             while orphans.recorded() > 0 {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use khactl_balancer::Balancer;
 use khactl_proto::v1::vip_clients_server::VipClientsServer;
 use khactl_proto::v1::vip_server::VipServer;
+use khactl_proto::v1::vip_services_server::VipServicesServer;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::UnixListener;
@@ -53,6 +54,7 @@ pub fn run(options: &RunOptions) -> Result<(), VipError> {
         options.run_dir.clone(),
         boot_id,
         balancer.clone(),
+        descriptors,
     )?);
     let (balancing, balancer_exit) = start_balancer(|workers| work.run_with(workers))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -86,7 +88,10 @@ async fn serve(
         VipServer::new(Service::new(control.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let clients = VipClientsServer::new(Service::new(control.clone()))
         .max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let services = VipServicesServer::new(Service::new(control.clone()))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX);
     let server = tonic::transport::Server::builder()
+        .add_service(services)
         .add_service(service)
         .add_service(clients)
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), async {
@@ -102,6 +107,7 @@ async fn serve(
         }),
         failure = control.run() => Err(failure),
         never = control.orphans.reset() => match never {},
+        never = control.services.orphans.reset() => match never {},
         never = control.on_acquire.run() => match never {},
         _ = balancer_exit => Err(VipError::BalancerEnded),
         () = shutdown_signal(&mut terminate) => {

@@ -47,7 +47,8 @@ impl v1::vip_server::Vip for Service {
         let orphans = &self.control.orphans;
         Ok(Response::new(v1::VipStatusResponse {
             shared_clients: orphans.recorded() as u64,
-            reset_probes: orphans.probes(),
+            reset_probes: orphans.probes() + self.control.services.orphans.probes(),
+            services: self.control.services.status(),
             ..status(self.control.snapshot().await)
         }))
     }
@@ -80,12 +81,51 @@ impl v1::vip_clients_server::VipClients for Service {
         &self,
         request: Request<v1::VipClientList>,
     ) -> Result<Response<v1::VipRememberResponse>, Status> {
-        if self.control.orphans.remember(request.get_ref()) {
-            Ok(Response::new(v1::VipRememberResponse {}))
-        } else {
-            Err(Status::invalid_argument(
-                "the list of clients is malformed or too long",
-            ))
+        remembered(self.control.orphans.remember(request.get_ref()))
+    }
+
+    type WatchServicesStream = Self::WatchStream;
+
+    async fn watch_services(
+        &self,
+        _request: Request<v1::VipWatchClientsRequest>,
+    ) -> Result<Response<Self::WatchServicesStream>, Status> {
+        let lists = self.control.services.orphans.lists();
+        Ok(Response::new(lists.map(Ok).boxed()))
+    }
+
+    async fn remember_services(
+        &self,
+        request: Request<v1::VipClientList>,
+    ) -> Result<Response<v1::VipRememberResponse>, Status> {
+        remembered(self.control.services.orphans.remember(request.get_ref()))
+    }
+}
+
+fn remembered(is_valid: bool) -> Result<Response<v1::VipRememberResponse>, Status> {
+    if is_valid {
+        Ok(Response::new(v1::VipRememberResponse {}))
+    } else {
+        Err(Status::invalid_argument(
+            "the list of clients is malformed or too long",
+        ))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::vip_services_server::VipServices for Service {
+    async fn configure(
+        &self,
+        request: Request<v1::VipServicesRequest>,
+    ) -> Result<Response<v1::VipServicesResponse>, Status> {
+        match self.control.configure_services(request.get_ref()).await {
+            Ok(true) => Ok(Response::new(v1::VipServicesResponse {
+                ports: self.control.services.status(),
+            })),
+            Ok(false) => Err(Status::failed_precondition(
+                "khavip has no configuration yet",
+            )),
+            Err(error) => Err(Status::invalid_argument(chain(&error))),
         }
     }
 }

@@ -73,6 +73,31 @@ impl VipClient {
         v1::vip_clients_client::VipClientsClient::new(self.channel.clone())
     }
 
+    /// Stores another host's list of clients.
+    pub(crate) async fn remember(
+        &self,
+        list: v1::VipClientList,
+    ) -> Result<tonic::Response<v1::VipRememberResponse>, tonic::Status> {
+        let (mut clients, of_services) = (self.clients(), list.of_services);
+        let request = time::within(Duration::from_secs(1), list);
+        if of_services {
+            clients.remember_services(request).await
+        } else {
+            clients.remember(request).await
+        }
+    }
+
+    /// Replaces the ports of Services, and returns their state. An older khavip answers `Unimplemented`.
+    pub(crate) async fn configure_services(
+        &self,
+        request: v1::VipServicesRequest,
+    ) -> Result<Vec<v1::VipServiceStatus>, tonic::Status> {
+        let mut client = v1::vip_services_client::VipServicesClient::new(self.channel.clone());
+        let call = tokio::time::timeout(TIMEOUT, client.configure(request)).await;
+        let answer = call.map_err(|_| tonic::Status::deadline_exceeded("it does not answer"))??;
+        Ok(answer.into_inner().ports)
+    }
+
     /// The unconverted status. `None` if khavip does not respond.
     pub(crate) async fn raw_status(&self) -> Option<v1::VipStatusResponse> {
         let mut client = Client::new(self.channel.clone());
@@ -224,7 +249,7 @@ fn armed(fence: v1::VipFence) -> Vec<FencedComponent> {
 }
 
 /// Adds the process that holds a conflicting port to khavip's message, because khavip must not inspect other processes.
-async fn with_port_holder(message: String) -> String {
+pub(crate) async fn with_port_holder(message: String) -> String {
     let Some(address) = taken_address(&message) else {
         return message;
     };

@@ -9,9 +9,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::client::VipClient;
-use crate::config::Config;
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
+use crate::state::current_spec::CurrentSpec;
 use crate::time;
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,22 +20,47 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) fn spawn(agent: &Arc<Agent>, cluster: &Arc<Cluster>) {
     let (cluster, stopping) = (Arc::clone(cluster), agent.tasks.stopping());
     agent.tasks.spawn("share the VIP's clients", async move {
-        let latest = watch::Sender::default();
-        // One sender per index in the host list, so that a lost host does not delay the others.
-        let senders = (0..khactl_model::state::HOSTS_MAX)
-            .map(|index| send(&cluster, index, latest.subscribe()));
         tokio::select! {
-            () = follow(&cluster.config, &latest) => {}
-            _ = join_all(senders) => {}
+            () = share(&cluster, false) => {}
+            () = share_those_of_services(&cluster) => {}
             () = stopping => {}
         }
     });
 }
 
-async fn follow(config: &Config, latest: &watch::Sender<v1::VipClientList>) {
-    let khavip = VipClient::new(&config.vip_socket());
+/// Waits until the spec lists ports for Services. Every agent then supports feature level 3, and can tell the two lists apart.
+async fn share_those_of_services(cluster: &Cluster) {
+    let mut current = CurrentSpec::default();
+    let mut is_enabled = || {
+        let spec = current.of(&cluster.state());
+        spec.is_some_and(|spec| !spec.vip.service_ports.is_empty())
+    };
+    while !is_enabled() {
+        time::tick(Duration::from_secs(1)).await;
+    }
+    share(cluster, true).await;
+}
+
+async fn share(cluster: &Cluster, of_services: bool) {
+    let latest = watch::Sender::default();
+    // One sender per index in the host list, so that a lost host does not delay the others.
+    let senders =
+        (0..khactl_model::state::HOSTS_MAX).map(|index| send(cluster, index, latest.subscribe()));
+    tokio::select! {
+        () = follow(cluster, of_services, &latest) => {}
+        _ = join_all(senders) => {}
+    }
+}
+
+async fn follow(cluster: &Cluster, of_services: bool, latest: &watch::Sender<v1::VipClientList>) {
+    let mut khavip = VipClient::new(&cluster.config.vip_socket()).clients();
     loop {
-        if let Ok(lists) = khavip.clients().watch(v1::VipWatchClientsRequest {}).await {
+        let lists = if of_services {
+            khavip.watch_services(v1::VipWatchClientsRequest {}).await
+        } else {
+            khavip.watch(v1::VipWatchClientsRequest {}).await
+        };
+        if let Ok(lists) = lists {
             let mut lists = lists.into_inner();
             while let Ok(Some(list)) = lists.message().await {
                 latest.send_replace(list);

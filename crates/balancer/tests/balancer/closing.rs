@@ -29,7 +29,7 @@ impl Fixture {
                 host: "b".to_owned(),
                 address,
                 weight: 1,
-                local: false,
+                preferred: false,
                 draining: false,
                 evicted: false,
             }],

@@ -114,7 +114,7 @@ fn at(address: SocketAddr, host: &str) -> BackendConfig {
         host: host.to_owned(),
         address,
         weight: 1,
-        local: false,
+        preferred: false,
         draining: false,
         evicted: false,
     }

@@ -5,6 +5,7 @@ mod ca;
 mod closing;
 mod failing;
 mod methods;
+mod node_ports;
 mod server;
 mod threads;
 mod tls_health;

@@ -171,7 +171,7 @@ async fn a_client_keeps_its_backend_while_others_come_and_go() {
 
 #[tokio::test]
 async fn loopback_clients_get_the_local_backend_while_it_is_healthy() {
-    let three = Three::start(|settings| settings.backends[1].local = true).await;
+    let three = Three::start(|settings| settings.backends[1].preferred = true).await;
     assert_eq!(three.served(5).await, counts(&[("b", 5)]));
     three.servers[1]
         .ready
@@ -338,7 +338,7 @@ async fn no_more_clients_are_served_at_once_than_there_are_descriptors_for() {
         host: "only".to_owned(),
         address: listener.local_addr().expect("address"),
         weight: 1,
-        local: false,
+        preferred: false,
         draining: false,
         evicted: false,
     };
@@ -362,7 +362,7 @@ async fn the_proxy_header_precedes_client_data_and_checks() {
         host: "told".to_owned(),
         address: listener.local_addr().expect("address"),
         weight: 1,
-        local: false,
+        preferred: false,
         draining: false,
         evicted: false,
     };

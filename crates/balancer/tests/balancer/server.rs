@@ -75,7 +75,7 @@ impl Server {
             host: host.to_owned(),
             address: self.address,
             weight: 1,
-            local: false,
+            preferred: false,
             draining: false,
             evicted: false,
         }

@@ -59,7 +59,7 @@ pub(super) fn config(
             host: host("balancer.backends", &backend.host)?,
             address,
             weight: weight(backend.weight)?,
-            local: own == Some(address.ip()),
+            preferred: own == Some(address.ip()),
             draining: backend.draining,
             evicted: backend.evicted,
         });
@@ -89,6 +89,7 @@ pub(super) fn config(
         },
         proxy_protocol: pushed.proxy_protocol,
         no_replay: pushed.no_replay,
+        ..BalancerConfig::default()
     })
 }
 

@@ -38,10 +38,12 @@ impl Control {
             });
             let mut listeners = wanted.balancer.listeners.clone();
             listeners.retain(|listener| !listener.ip().is_loopback());
-            self.orphans
-                .acquired(host_id, listeners, instance.spec.is_routed());
+            for orphans in [&self.orphans, &self.services.orphans] {
+                orphans.acquired(host_id, listeners.clone(), instance.spec.is_routed());
+            }
         } else if state.held && !holding {
             self.orphans.lost();
+            self.services.orphans.lost();
         }
         // A host's acceptor names the host itself as soon as it tries to acquire the lease.
         let other = status.holder.filter(|holder| *holder != host_id);

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
+use khactl_balancer::Flow;
 use khactl_netlink::segment::bare_ack;
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, sockopt};
 
@@ -33,10 +34,11 @@ impl Prober {
     }
 
     /// False if the client is of the other IP family, or the kernel did not take the probe.
-    pub(super) fn send(&self, client: SocketAddr, round: u32) -> bool {
+    pub(super) fn send(&self, Flow { client, port }: Flow, round: u32) -> bool {
         client.is_ipv4() == self.listener.is_ipv4() && {
             // A client ignores a probe that happens to fall into its receive window, so each round uses another number.
-            let segment = bare_ack(self.listener, client, round.wrapping_mul(1 << 30));
+            let from = SocketAddr::new(self.listener.ip(), port);
+            let segment = bare_ack(from, client, round.wrapping_mul(1 << 30));
             let to = SocketAddr::new(client.ip(), 0);
             rustix::net::sendto(&self.socket, &segment, SendFlags::empty(), &to).is_ok()
         }

@@ -1,7 +1,8 @@
 //! The last list of clients from each recent holder. Pure.
 
-use std::net::SocketAddr;
 use std::time::Duration;
+
+use khactl_balancer::Flow;
 
 /// A holder that has shared its own clients for this long has finished probing those of its predecessor.
 const SUPERSEDED_AFTER: Duration = Duration::from_secs(30);
@@ -11,7 +12,7 @@ const LISTS_MAX: usize = 3;
 struct List {
     host_id: u64,
     received: Duration,
-    clients: Vec<SocketAddr>,
+    clients: Vec<Flow>,
 }
 
 /// Oldest first. A list does not expire by itself, because clients keep waiting while no host holds the VIP.
@@ -19,7 +20,7 @@ struct List {
 pub(super) struct SharedClients(Vec<List>);
 
 impl SharedClients {
-    pub(super) fn replace(&mut self, host_id: u64, clients: Vec<SocketAddr>, now: Duration) {
+    pub(super) fn replace(&mut self, host_id: u64, clients: Vec<Flow>, now: Duration) {
         self.0.retain(|list| {
             list.host_id != host_id && now.saturating_sub(list.received) < SUPERSEDED_AFTER
         });
@@ -34,7 +35,7 @@ impl SharedClients {
     }
 
     /// Those of the latest holder first.
-    pub(super) fn all(&self) -> Vec<SocketAddr> {
+    pub(super) fn all(&self) -> Vec<Flow> {
         self.0
             .iter()
             .rev()
@@ -62,13 +63,16 @@ mod tests {
     use super::*;
 
     fn ports(shared: &SharedClients) -> Vec<u16> {
-        shared.all().iter().map(SocketAddr::port).collect()
+        shared.all().iter().map(|flow| flow.client.port()).collect()
     }
 
     fn share(shared: &mut SharedClients, host_id: u64, port: u16, at_s: u64) {
         shared.replace(
             host_id,
-            vec![([10, 0, 0, 7], port).into()],
+            vec![Flow {
+                client: ([10, 0, 0, 7], port).into(),
+                port: 80,
+            }],
             Duration::from_secs(at_s),
         );
     }

@@ -13,5 +13,6 @@ mod network;
 mod on_acquire;
 mod orphans;
 mod routed;
+mod services;
 mod sniffer;
 mod threads;

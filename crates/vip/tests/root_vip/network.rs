@@ -473,7 +473,7 @@ impl Host {
             .is_some_and(|lease| lease.holding)
     }
 
-    fn call<T>(
+    pub(crate) fn call<T>(
         &self,
         ask: impl AsyncFnOnce(Channel) -> Result<T, tonic::Status>,
     ) -> Result<T, tonic::Status> {

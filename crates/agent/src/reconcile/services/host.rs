@@ -1,0 +1,231 @@
+//! Passes the Services' ports and nodes to this member's khavip, and reports what keeps it from serving them.
+
+use khactl_errors::codes;
+use khactl_kube::load_balancer::pods_on;
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::Role;
+use khactl_model::status::Problem;
+use khactl_plan::failover::services::{self, Backend, Forward, Pod};
+use khactl_proto::v1;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+use super::feed::Feed;
+use super::{INTERVAL, enabled};
+use crate::pki::api_client::api;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::member::Member;
+use crate::time;
+use crate::vip::client::{VipClient, with_port_holder};
+
+/// A shorter failure is normal while the API servers or khavip restart.
+const REPORT_AFTER_MS: u64 = 45_000;
+/// The least time between two pushes, however fast the objects change.
+const PUSH_PAUSE: Duration = Duration::from_millis(50);
+const PODS_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(member: &Member, feed: &Feed) {
+    let pods = watch::Sender::new(Vec::new());
+    tokio::select! {
+        () = push(member, feed, &pods) => {}
+        () = list_own_pods(member, feed, &pods) => {}
+    }
+}
+
+async fn push(member: &Member, feed: &Feed, pods: &watch::Sender<Vec<Pod>>) {
+    let own = &member.cluster.record;
+    let khavip = VipClient::new(&member.cluster.config.vip_socket());
+    let (mut services, mut nodes, mut slices) = (
+        feed.services.objects.subscribe(),
+        feed.nodes.objects.subscribe(),
+        feed.slices.objects.subscribe(),
+    );
+    let (mut current, mut planned_for) = (CurrentSpec::default(), None);
+    let (mut forwards, mut refused_since_ms) = (None, None);
+    // khavip may have ports from a previous khad.
+    let mut has_ports = true;
+    loop {
+        let is_witness = member
+            .cluster
+            .host()
+            .is_some_and(|host| host.role == Role::Witness);
+        let mut problems = Vec::new();
+        if let Some(spec) = enabled(member, &mut current).filter(|_| !is_witness) {
+            if !planned_for
+                .as_ref()
+                .is_some_and(|known| Arc::ptr_eq(known, &spec))
+            {
+                forwards = plan(feed, &spec, own.address);
+                planned_for = Some(Arc::clone(&spec));
+            }
+            has_ports = true;
+            let now_ms = time::boot_ms();
+            let is_old = |since_ms: u64| now_ms >= since_ms + REPORT_AFTER_MS;
+            match khavip
+                .configure_services(request(&spec, forwards.as_deref()))
+                .await
+            {
+                Ok(ports) => {
+                    refused_since_ms = None;
+                    problems.extend(degraded(&own.host_name, ports).await);
+                }
+                Err(status) if is_old(*refused_since_ms.get_or_insert(now_ms)) => {
+                    problems.push(refused(&own.host_name, &status));
+                }
+                Err(_) => {}
+            }
+            if feed.failing_since_ms().is_some_and(is_old) {
+                let text = "the Services at the VIP cannot be read from the API, so this host does not follow their changes";
+                problems.push(outdated(
+                    &own.host_name,
+                    text.to_owned(),
+                    "fix the API's problems first",
+                ));
+            }
+            let served = forwards.as_deref().unwrap_or_default();
+            problems.extend(services::captured_ports(
+                &spec,
+                &own.host_name,
+                served,
+                &pods.borrow(),
+            ));
+        } else if has_ports && current.of(&member.cluster.state()).is_some() {
+            let outcome = khavip
+                .configure_services(v1::VipServicesRequest::default())
+                .await;
+            has_ports = outcome.is_err_and(|status| status.code() != tonic::Code::Unimplemented);
+        }
+        member.workloads.service_problems.send_replace(problems);
+        let changed = tokio::select! {
+            _ = services.changed() => true,
+            _ = nodes.changed() => true,
+            _ = slices.changed() => true,
+            () = time::tick(INTERVAL) => false,
+        };
+        if changed {
+            planned_for = None;
+            time::pause(PUSH_PAUSE).await;
+        }
+    }
+}
+
+/// `None` until everything has been read, so that a restarted khad takes nothing away from khavip.
+fn plan(feed: &Feed, spec: &ValidSpec, own: IpAddr) -> Option<Vec<Forward>> {
+    let (all, nodes) = (feed.services.objects.borrow(), feed.nodes.objects.borrow());
+    let assignment = services::assign(spec, all.as_ref()?.values());
+    let served = assignment.served();
+    let mut names: Vec<String> = served
+        .map(|(_, service)| service.metadata.name.clone())
+        .collect();
+    names.sort();
+    names.dedup();
+    feed.select(names);
+    let slices = feed.slices.objects.borrow();
+    let nodes: Vec<_> = nodes.as_ref()?.values().collect();
+    let slices: Vec<_> = slices.as_ref()?.values().collect();
+    Some(services::forwards(&assignment, &nodes, &slices, own))
+}
+
+fn request(spec: &ValidSpec, forwards: Option<&[Forward]>) -> v1::VipServicesRequest {
+    let backend = |backend: &Backend| v1::VipBackend {
+        host: backend.node.clone(),
+        address: backend.address.to_string(),
+        ..v1::VipBackend::default()
+    };
+    let port = |forward: &Forward| v1::VipServicePort {
+        port: forward.port.into(),
+        service: forward.service.clone(),
+        preferred: forward.preferred.iter().map(backend).collect(),
+        others: forward.others.iter().map(backend).collect(),
+        health_port: forward.health_port.into(),
+        proxy_protocol: forward.proxy_protocol,
+        source_hash: forward.source_hash,
+        source_ranges: forward
+            .source_ranges
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+    };
+    v1::VipServicesRequest {
+        listed: spec
+            .vip
+            .service_ports
+            .iter()
+            .copied()
+            .map(u32::from)
+            .collect(),
+        keep: forwards.is_none(),
+        ports: forwards.into_iter().flatten().map(port).collect(),
+    }
+}
+
+async fn degraded(host: &str, ports: Vec<v1::VipServiceStatus>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for port in ports {
+        for text in port.problems {
+            let text = with_port_holder(text).await;
+            problems.push(Problem {
+                code: codes::SERVICE_PORT_DEGRADED.to_owned(),
+                host: host.to_owned(),
+                subject: port.service.clone(),
+                text: format!(
+                    "port {} of the Service {} at the VIP: {text}",
+                    port.port, port.service
+                ),
+                advice:
+                    "free the port on this host; for the connection limit, see docs/services.md"
+                        .to_owned(),
+            });
+        }
+    }
+    problems
+}
+
+fn refused(host: &str, status: &tonic::Status) -> Problem {
+    if status.code() == tonic::Code::Unimplemented {
+        let text = "khavip is too old to serve Services at the VIP".to_owned();
+        return outdated(
+            host,
+            text,
+            "install the same version of khavip as of khad, then run `pkill khavip`",
+        );
+    }
+    let text = format!(
+        "khavip does not accept the Services at the VIP: {}",
+        status.message()
+    );
+    outdated(host, text, "see `khactl logs khavip`")
+}
+
+fn outdated(host: &str, text: String, advice: &str) -> Problem {
+    Problem {
+        code: codes::SERVICES_NOT_CURRENT.to_owned(),
+        host: host.to_owned(),
+        subject: String::new(),
+        text,
+        advice: advice.to_owned(),
+    }
+}
+
+/// Keeps `pods` equal to the Pods on this host, if it is a node.
+async fn list_own_pods(member: &Member, feed: &Feed, pods: &watch::Sender<Vec<Pod>>) {
+    loop {
+        time::tick(PODS_INTERVAL).await;
+        let own = member.cluster.record.address;
+        let name = feed.nodes.objects.borrow().as_ref().and_then(|nodes| {
+            let node = nodes.values().find(|node| node.has_address(own))?;
+            Some(node.name().to_owned())
+        });
+        let Some(name) = name else {
+            pods.send_replace(Vec::new());
+            continue;
+        };
+        if let Ok(api) = api(member).await
+            && let Ok(listed) = pods_on(&api, &name).await
+        {
+            pods.send_replace(listed);
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! The codes of Services at the VIP.
+
+sections! {
+    "KHA47xx: Services at the VIP",
+    "`khactl status` reports these. A Service that gets no port has an [Event](services.md#troubleshooting) instead." {
+        SERVICE_PORT_DEGRADED = "KHA4700",
+            "A host cannot listen on a Service's port at the VIP, or the port has reached its connection limit. The API is not affected.",
+            "Stop the process that uses the port, or bind it to the host's own address. At the limit, list fewer ports in \
+             `vip.servicePorts`, or raise khad's open file limit.";
+        SERVICE_PORT_CAPTURED = "KHA4701",
+            "A Pod on a control-plane host has a `hostPort` that a Service has at the VIP. While that host holds the VIP, the Pod gets \
+             the Service's clients.",
+            "Remove the `hostPort`, set its `hostIP` to the host's own address, or move the Pod to another node.";
+        SERVICES_NOT_CURRENT = "KHA4702",
+            "A host cannot read the Services from the API, or cannot pass them to khavip. khavip keeps those that it has.",
+            "Fix the API's problems first. If khavip is older than khad, install the same version of both.";
+        SERVICE_ADDRESS_NOT_PUBLISHED = "KHA4703",
+            "A Service answers at the VIP, but its status does not show the address.",
+            "Upgrade the control plane and the nodes to Kubernetes 1.30 or later, and leave the feature gate `LoadBalancerIPMode` on. \
+             If the API rejects the status, check the admission webhooks.";
+        SERVICE_CLAIMS_VIP = "KHA4704",
+            "A Service has the VIP in `externalIPs`, or another controller wrote it into the Service's status. kube-proxy then takes over \
+             the Service's ports at the VIP. In IPVS mode, it cuts the nodes off from the API.",
+            "Remove the VIP from the Service and from other load balancers' address pools, and use [`vip.servicePorts`](services.md).";
+    }
+}
