@@ -35,27 +35,38 @@ pub(super) fn read(r: &mut Reader, vip: &Fields<'_>) -> Option<OnAcquire> {
         "onAcquire",
         &["command", "timeoutSeconds", "periodSeconds"],
     );
-    let command = r.sequence(&fields, "command", argument).unwrap_or_default();
-    let path = fields.path("command");
-    let advice = "Write the executable and its arguments, for example [/etc/khactl/move-vip].";
-    if !r.is_broken(&path) {
-        match command.first() {
-            None => r.missing(&path, advice),
-            Some(executable) if executable.starts_with('/') => {}
-            Some(_) => r.problem(
-                &path,
-                Code::Malformed,
-                "the command does not start with an absolute path",
-                advice,
-            ),
-        }
-    }
+    let command = command(r, &fields, "command", "/etc/khactl/move-vip");
     let seconds = |max: u32| scalars::number("a number of seconds", 1..=max);
     Some(OnAcquire {
         command,
         timeout_seconds: r.value(&fields, "timeoutSeconds", TIMEOUT_S, seconds(600)),
         period_seconds: r.value(&fields, "periodSeconds", PERIOD_S, seconds(3600)),
     })
+}
+
+/// Reads a required command line, and never quotes it.
+pub(super) fn command(
+    r: &mut Reader,
+    fields: &Fields<'_>,
+    name: &str,
+    example: &str,
+) -> Vec<String> {
+    let command = r.sequence(fields, name, argument).unwrap_or_default();
+    let path = fields.path(name);
+    let advice = format!("Write the executable and its arguments, for example [{example}].");
+    if !r.is_broken(&path) {
+        match command.first() {
+            None => r.missing(&path, &advice),
+            Some(executable) if executable.starts_with('/') => {}
+            Some(_) => r.problem(
+                &path,
+                Code::Malformed,
+                "the command does not start with an absolute path",
+                &advice,
+            ),
+        }
+    }
+    command
 }
 
 /// Line breaks are allowed, for the script of `sh -c`.

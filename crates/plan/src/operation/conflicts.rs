@@ -22,6 +22,10 @@ pub enum Wanted {
     ForcedEtcdRepair,
     /// The next host's turn in a rolling operation that has already begun.
     NextTurn,
+    /// `khactl node fence`
+    ManualFence,
+    /// The leader's power-off of a lost node.
+    AutomaticFence,
 }
 
 /// The part of the running operation to which a rule applies.
@@ -74,7 +78,7 @@ const ANY: &[OperationKind] = &OperationKind::ALL;
 pub static RULES: &[Rule] = {
     use During::{Always, Evicting, Restarting, Turn, Uncommitted, Unpaused};
     use Outcome::{PreEmpts, Refused, Waits};
-    use Wanted::{AutomaticEtcdRepair, EtcdRepair, ForcedEtcdRepair, NextTurn, Operation as New};
+    use Wanted::{AutomaticEtcdRepair, AutomaticFence, EtcdRepair, ForcedEtcdRepair, ManualFence, NextTurn, Operation as New};
     const fn rule(wanted: Wanted, running: &'static [OperationKind], during: During, outcome: Outcome) -> Rule {
         Rule { wanted, running, during, outcome }
     }
@@ -119,6 +123,9 @@ pub static RULES: &[Rule] = {
         rule(NextTurn, REMOVALS, Always, Waits),
         rule(NextTurn, &[Repair], Evicting, Waits),
         rule(NextTurn, ROLLING, Turn, Waits),
+        // A fence waits for nothing else, because the lost node may be what blocks the other operation.
+        rule(ManualFence, &[Restore], Uncommitted, Refused(codes::NODE_FENCE_NOT_NOW)),
+        rule(AutomaticFence, &[Restore], Uncommitted, Waits),
     ]
 };
 

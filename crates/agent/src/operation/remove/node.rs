@@ -1,7 +1,7 @@
 //! Removes a node. No quorum depends on it, so there is no journal: every step can be repeated, beside any operation.
 //!
 //! ```text
-//! check ─ drain ─ stop ─ record
+//! check ─ fence or drain ─ stop ─ record
 //! ```
 
 use khactl_model::nodes::NodeStatus;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::{CONTEXT, pods};
 use crate::error::AgentError;
 use crate::operation::progress::Progress;
-use crate::operation::{LOG_TIMEOUT, applied};
+use crate::operation::{LOG_TIMEOUT, applied, fence};
 use crate::state::member::Member;
 use crate::status::nodes;
 
@@ -37,13 +37,14 @@ pub(super) async fn run(
     let is_gone = |state: &ClusterState| !state.nodes.records.contains_key(name);
     progress.finish("check").await;
 
+    let fenced = Box::pin(fence::before_removal(member, actor, name, progress)).await;
     // The kubelet outlives its agent, so a silent node may still run Pods.
-    if !request.force && is_running(&cluster.state()) {
+    if !fenced && !request.force && is_running(&cluster.state()) {
         pods::drain(member, actor, name, progress).await?;
     }
 
     progress.begin("stop").await;
-    let graceful = !request.force && !is_silent(member, name).await;
+    let graceful = !fenced && !request.force && !is_silent(member, name).await;
     if is_running(&cluster.state()) {
         cluster
             .propose(actor, RecordCommand::Stop { name: name.clone() }.into())
@@ -56,7 +57,7 @@ pub(super) async fn run(
         FORCED_STOP_TIMEOUT
     };
     let stopped = applied(cluster, CONTEXT, timeout, is_gone).await.is_ok();
-    if !stopped {
+    if !stopped && !fenced {
         let text = format!(
             "{name} has not confirmed that it stopped, so its containers may run until you power it off or run `khactl reset --force` on it"
         );

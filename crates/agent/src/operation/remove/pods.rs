@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::RemovalRequest;
 use crate::error::AgentError;
 use crate::operation::drain::await_drained;
+use crate::operation::fence;
 use crate::operation::progress::Progress;
 use crate::pki::api_client::api;
 use crate::reconcile::workloads::drains::list_pods;
@@ -37,6 +38,10 @@ impl RemovalRequest {
         }
         // A removal that is refused must evict nothing.
         self.dry_run(member, actor).await?;
+        if Box::pin(fence::before_removal(member, actor, name, progress)).await {
+            progress.begin("check").await;
+            return self.submit(member, actor).await;
+        }
         let hosts = cluster_status::of_cluster(member).await.hosts;
         // The replacement of a lost member must not depend on the Kubernetes API or on a budget.
         if hosts

@@ -1,0 +1,37 @@
+//! The codes of node fencing.
+
+sections! {
+    "KHA462x: fencing nodes",
+    "See [Fencing nodes](node-fencing.md)." {
+        NODE_FENCE_ANSWERS = "KHA4620",
+            "A node is not fenced, because it answers a member, or the members have no recent probe of it.",
+            "Power the node off, and run the command again.";
+        NODE_FENCE_UNSUPPORTED = "KHA4621",
+            "A node cannot be fenced: khactl runs no kubelet there, or its khanode is not known to ask for consent after a boot.",
+            "Upgrade khactl on the node. If the node is permanently lost, power it off and run `khactl remove HOST`.";
+        NODE_FENCE_NOT_NOW = "KHA4622",
+            "A node cannot be fenced now, for example during a restore or while the Kubernetes API is down.",
+            "Fix the cause in the message, check that the node is still off, and run the command again.";
+        NODE_FENCE_PODS_STUCK = "KHA4623",
+            "No member reaches a node that has Pods. Kubernetes replaces a StatefulSet's Pod only once it is known to have stopped.",
+            "Bring the node back, or power it off and run `khactl node fence HOST --powered-off`.";
+        NODE_FENCE_COMMAND_FAILED = "KHA4624",
+            "`spec.nodes.fencing.command` has not confirmed that a lost node is off. Its Pods stay, and the leader tries again.",
+            "Run `khactl node check-fencing HOST`. If the node is certainly off, run `khactl node fence HOST --powered-off`.";
+        NODE_FENCE_ACTIVE = "KHA4625",
+            "A node is fenced, and runs no Pods.",
+            "Power it on: it returns to service by itself. If it is permanently lost, run `khactl remove HOST`.";
+        NODE_FENCE_AWAITS_RESTORE = "KHA4626",
+            "After a restore, fenced and booted nodes wait, because another node may still run Pods that the restored data lacks.",
+            "Repair the nodes in the message, or power them off and fence or remove them.";
+        NODE_FENCE_CHECK_FAILED = "KHA4627",
+            "`spec.nodes.fencing.checkCommand` failed on a member.",
+            "See the command's output above the error, and [Fence agents](fence-agents.md).";
+        NODE_FENCE_NO_CHECK = "KHA4628",
+            "The spec has no `spec.nodes.fencing.checkCommand`.",
+            "Add it with `khactl config apply`.";
+        NODE_HOST_AWAITS_CONSENT = "KHA4629",
+            "A node has booted, and does not start its kubelet before it knows that it is not fenced.",
+            "Check that the node reaches the members on 9443/tcp, and see `khactl status` on a member.";
+    }
+}

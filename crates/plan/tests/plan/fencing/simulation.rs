@@ -1,0 +1,462 @@
+//! Three machines, and one StatefulSet Pod whose copies would write to one volume. Machines lose power, boot, pause and are cut off;
+//! probes lag; fence commands fail and hang; etcd is restored. Every step of a leader's work may be delayed by minutes, which is what a
+//! deposed leader amounts to.
+
+use std::collections::BTreeMap;
+
+use khactl_model::command::Command;
+use khactl_model::nodes::{Desired, Reach};
+use khactl_model::state::{Fence, FenceCommand, FenceStage, Origin};
+use khactl_plan::nodes::fencing::gate::{self, Permission};
+use khactl_plan::nodes::fencing::{Leases, Remains, SETTLE_MS, Step, Verdict};
+use proptest::prelude::Rng;
+use proptest::test_runner::{RngAlgorithm, TestRng};
+
+use super::{Leader, NAMES};
+
+const FAULTY_S: u64 = 2_000;
+const CALM_S: u64 = 600;
+/// As in khad.
+const BEGIN_TIMEOUT_MS: u64 = 15_000;
+
+/// A defense that is turned off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Control {
+    NoGate,
+    NoMark,
+    TrustsFailedCommand,
+    NoBarrier,
+    IgnoresRestore,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Link {
+    #[default]
+    Whole,
+    /// It reaches the Kubernetes API, but neither probes nor khanode's calls pass.
+    OnlyApi,
+    Cut,
+}
+
+#[derive(Debug, Default)]
+struct Machine {
+    /// When it booted, which also serves as the boot ID. `None`: it is off.
+    booted_ms: Option<u64>,
+    link: Link,
+    paused: bool,
+    desired: Desired,
+    has_consent: bool,
+    has_stopped: bool,
+    /// The UID of the Pod whose container runs.
+    runs: Option<u64>,
+    lease: u64,
+    /// Its kubelet is restarting.
+    blind_until_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Node {
+    version: u64,
+    marked: bool,
+    tainted: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Etcd {
+    /// Its UID and its node.
+    pod: Option<(u64, usize)>,
+    nodes: [Node; 3],
+}
+
+/// The next step of a leader's work on one node.
+enum Task {
+    /// With the time limit of a manual fence.
+    Begin(FenceCommand, Option<u64>),
+    Mark(u64, Option<u64>),
+    PowerOff(u64),
+    Propose(FenceCommand),
+    /// With the leader's knowledge at that time, if it skips the barrier.
+    Read(Fence, Option<Box<Leader>>),
+    Decide(Fence, Option<Box<Leader>>, Etcd),
+    Write(Step, Etcd),
+}
+
+struct World {
+    random: TestRng,
+    control: Option<Control>,
+    leader: Leader,
+    machines: [Machine; 3],
+    etcd: Etcd,
+    backup: Option<Etcd>,
+    /// When each is due, and its node.
+    tasks: Vec<(u64, usize, Task)>,
+    restored_leases: Leases,
+    caught_up_ms: Option<u64>,
+    serial: u64,
+    deletions: u64,
+}
+
+impl World {
+    fn new(seed: u64, control: Option<Control>) -> Self {
+        let bytes = seed.to_le_bytes().repeat(4);
+        Self {
+            random: TestRng::from_seed(RngAlgorithm::ChaCha, &bytes),
+            control,
+            leader: Leader::new(seed.is_multiple_of(2)),
+            machines: Default::default(),
+            etcd: Etcd::default(),
+            backup: None,
+            tasks: Vec::new(),
+            restored_leases: Leases::default(),
+            caught_up_ms: None,
+            serial: 0,
+            deletions: 0,
+        }
+    }
+
+    fn below(&mut self, limit: u64) -> u64 {
+        self.random.next_u64() % limit
+    }
+
+    fn one_in(&mut self, count: u64) -> bool {
+        self.below(count) == 0
+    }
+
+    fn schedule(&mut self, index: usize, task: Task) {
+        let limit_s = if self.one_in(12) { 300 } else { 3 };
+        let due_ms = self.leader.now_ms + self.below(limit_s) * 1_000;
+        self.tasks.push((due_ms, index, task));
+    }
+
+    fn power_off(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        (machine.booted_ms, machine.runs) = (None, None);
+        (machine.paused, machine.has_consent, machine.has_stopped) = (false, false, false);
+    }
+
+    fn inject(&mut self, index: usize) {
+        let (now_ms, choice) = (self.leader.now_ms, self.below(300));
+        let machine = &mut self.machines[index];
+        match choice {
+            0..3 => self.power_off(index),
+            3..15 => machine.booted_ms = machine.booted_ms.or(Some(now_ms)),
+            15 => machine.link = Link::Cut,
+            16 => machine.link = Link::OnlyApi,
+            17 => (machine.link, machine.paused) = (Link::Cut, machine.booted_ms.is_some()),
+            18..23 => (machine.link, machine.paused) = (Link::Whole, false),
+            23..53 if machine.booted_ms.is_none() => {
+                if let Ok(begin) = self.leader.view().manual(NAMES[index]) {
+                    self.schedule(index, Task::Begin(begin, Some(now_ms + BEGIN_TIMEOUT_MS)));
+                }
+            }
+            53 => self.back_up_or_restore(),
+            _ => {}
+        }
+    }
+
+    fn back_up_or_restore(&mut self) {
+        let fencing = &self.leader.state.nodes.fencing;
+        let Some(backup) = self.backup else {
+            let is_steady = self.etcd.pod.is_some() && fencing.restore.is_none();
+            self.backup = is_steady.then_some(self.etcd);
+            return;
+        };
+        // The documented limit: a node that has returned from a fence must hear of the restore before it reaches the API.
+        let hears = |(name, machine): (&&str, &Machine)| {
+            machine.link == Link::Whole || !fencing.returned.contains_key(*name)
+        };
+        if !NAMES.iter().zip(&self.machines).all(hears) {
+            return;
+        }
+        (self.etcd, self.backup) = (backup, None);
+        let origin = Origin {
+            restored_at_ms: 1,
+            former_hosts: BTreeMap::new(),
+        };
+        let tokens = Vec::new();
+        self.leader.apply(Command::RecordOrigin { origin, tokens });
+        (self.restored_leases, self.caught_up_ms) = (Leases::default(), None);
+        // The API servers are stopped, which ends the requests on their way.
+        self.tasks
+            .retain(|(_, _, task)| !matches!(task, Task::Write(..)));
+        for index in 0..NAMES.len() {
+            self.serial += 1;
+            self.etcd.nodes[index].version = self.serial;
+            self.machines[index].blind_until_ms = self.leader.now_ms + (3 + self.below(20)) * 1_000;
+        }
+    }
+
+    fn run_machine(&mut self, index: usize) {
+        let (name, now_ms) = (NAMES[index], self.leader.now_ms);
+        let (syncs, probed) = (self.one_in(2), self.one_in(2));
+        let (machine, leader) = (&mut self.machines[index], &mut self.leader);
+        let is_reached = machine.booted_ms.is_some() && machine.link == Link::Whole;
+        if probed && !is_reached && leader.facts.reach(name) == Reach::Answers {
+            leader.lose(name, now_ms, true);
+        }
+        let Some(booted_ms) = machine.booted_ms.filter(|_| !machine.paused) else {
+            return;
+        };
+        let (boot_id, node) = (booted_ms.to_string(), self.etcd.nodes[index]);
+        let sees_api = machine.link != Link::Cut && now_ms >= machine.blind_until_ms;
+        let obeys = self.control != Some(Control::NoGate);
+        if is_reached {
+            machine.desired.gate = gate::of(&leader.spec, &leader.state, name);
+            machine.desired.stop = leader.state.nodes.fencing.stops(name);
+        }
+        machine.has_consent |=
+            match gate::permission(&machine.desired, &boot_id, now_ms - booted_ms) {
+                Permission::Granted => true,
+                Permission::UnlessMarked if obeys => sees_api && !node.marked,
+                _ => !obeys,
+            };
+        machine.has_stopped = machine.desired.stop;
+        let has_kubelet = machine.has_consent && !machine.has_stopped;
+        if machine.has_stopped {
+            machine.runs = None;
+        } else if has_kubelet && sees_api && syncs {
+            let own = self
+                .etcd
+                .pod
+                .filter(|(_, bound)| *bound == index)
+                .map(|(uid, _)| uid);
+            // A kubelet admits no Pod under the taint.
+            machine.runs = own.filter(|_| !node.tainted || machine.runs == own);
+            machine.lease += 1;
+        }
+        if is_reached {
+            leader.hear(name, &boot_id, |report| {
+                report.awaits_consent = !machine.has_consent;
+                report.stopped = machine.has_stopped;
+                report.healthy = has_kubelet && sees_api;
+            });
+        }
+    }
+
+    fn run_statefulset(&mut self) {
+        let index = usize::try_from(self.below(3)).unwrap();
+        // The scheduler may not have seen the taint yet.
+        if self.etcd.pod.is_none() && (!self.etcd.nodes[index].tainted || self.one_in(4)) {
+            self.serial += 1;
+            self.etcd.pod = Some((self.serial, index));
+        }
+    }
+
+    fn run_leader(&mut self, index: usize) {
+        let (name, now_ms) = (NAMES[index], self.leader.now_ms);
+        let lease = self.machines[index].lease.to_string();
+        self.leader
+            .leases
+            .observe(name, Some(lease.clone()), now_ms);
+        self.restored_leases.observe(name, Some(lease), now_ms);
+        if let Some(consent) = self.leader.view().consents() {
+            self.schedule(index, Task::Propose(consent));
+        }
+        if !self.one_in(4) {
+            return;
+        }
+        let fencing = &self.leader.state.nodes.fencing;
+        let is_stray = fencing.restore.is_none() && self.leader.view().is_alive(name);
+        match (fencing.fences.get(name).cloned(), self.leader.verdict(name)) {
+            (Some(fence), _) if fence.stage != FenceStage::Begun => {
+                let skips = self.control == Some(Control::NoBarrier);
+                let stale = skips.then(|| Box::new(self.leader.clone()));
+                self.schedule(index, Task::Read(fence, stale));
+            }
+            (_, Verdict::Due(begin)) if self.one_in(3) => {
+                self.schedule(index, Task::Begin(begin, None))
+            }
+            (Some(Fence { id, .. }), Verdict::Refused(_)) if self.one_in(8) => {
+                let name = name.to_owned();
+                self.schedule(index, Task::Propose(FenceCommand::Cancel { name, id }));
+            }
+            (None, _) if is_stray && self.etcd.nodes[index].marked => {
+                self.write_node(index, false, false);
+            }
+            _ => {}
+        }
+    }
+
+    fn settle_restore(&mut self) {
+        let Some(id) = self
+            .leader
+            .state
+            .nodes
+            .fencing
+            .restore
+            .as_ref()
+            .map(|one| one.id)
+        else {
+            return;
+        };
+        let now_ms = self.leader.now_ms;
+        let is_behind = !self
+            .leader
+            .view()
+            .behind_restore(&self.restored_leases)
+            .is_empty();
+        self.caught_up_ms = (!is_behind).then(|| self.caught_up_ms.unwrap_or(now_ms));
+        if self
+            .caught_up_ms
+            .is_some_and(|since_ms| now_ms >= since_ms + SETTLE_MS)
+            || self.control == Some(Control::IgnoresRestore)
+        {
+            self.leader.apply(FenceCommand::Settle { id });
+        }
+    }
+
+    fn write_node(&mut self, index: usize, marked: bool, tainted: bool) {
+        self.serial += 1;
+        self.etcd.nodes[index] = Node {
+            version: self.serial,
+            marked: marked && self.control != Some(Control::NoMark),
+            tainted: tainted && self.control != Some(Control::NoMark),
+        };
+    }
+
+    fn perform(&mut self, index: usize, task: Task) -> Option<Task> {
+        let (name, now_ms) = (NAMES[index], self.leader.now_ms);
+        let confirm = |id| {
+            let (name, stage) = (name.to_owned(), FenceStage::Off);
+            Task::Propose(FenceCommand::Advance { name, id, stage })
+        };
+        match task {
+            Task::Begin(command, limit_ms) => {
+                Some(Task::Mark(self.leader.apply(command)?, limit_ms))
+            }
+            Task::Mark(id, limit_ms) => {
+                self.write_node(index, true, self.etcd.nodes[index].tainted);
+                match limit_ms {
+                    Some(limit_ms) => (now_ms <= limit_ms).then(|| confirm(id)),
+                    None => Some(Task::PowerOff(id)),
+                }
+            }
+            Task::PowerOff(id) => {
+                // It succeeds, takes effect without saying so, or does nothing.
+                let outcome = self.below(4);
+                if outcome < 3 {
+                    self.power_off(index);
+                }
+                let trusts = self.control == Some(Control::TrustsFailedCommand);
+                (outcome < 2 || trusts).then(|| confirm(id))
+            }
+            Task::Propose(command) => {
+                self.leader.apply(command);
+                None
+            }
+            Task::Read(fence, stale) => Some(Task::Decide(fence, stale, self.etcd)),
+            Task::Decide(fence, stale, read) => {
+                let leader = stale.as_deref().unwrap_or(&self.leader);
+                let remains = Remains {
+                    tainted: read.nodes[index].tainted || self.control == Some(Control::NoMark),
+                    pods: usize::from(read.pod.is_some_and(|(_, bound)| bound == index)),
+                    ..Remains::default()
+                };
+                let is_current = leader.state.nodes.fencing.fences.get(name) == Some(&fence);
+                is_current.then(|| Task::Write(leader.view().step(name, remains), read))
+            }
+            Task::Write(step, read) => self.write(index, step, &read),
+        }
+    }
+
+    /// A write to the Node needs the version that was read, and is skipped if it would change nothing.
+    fn write(&mut self, index: usize, step: Step, read: &Etcd) -> Option<Task> {
+        let seen = read.nodes[index];
+        let wanted = match step {
+            Step::Propose(command) => return Some(Task::Propose(command)),
+            Step::Wait => (true, seen.tainted),
+            Step::Evacuate => (true, true),
+            Step::Release(_) => (false, false),
+        };
+        if wanted != (seen.marked, seen.tainted) {
+            if self.etcd.nodes[index].version != seen.version {
+                return None;
+            }
+            self.write_node(index, wanted.0, wanted.1);
+        }
+        match step {
+            Step::Evacuate if read.pod.is_some_and(|(_, bound)| bound == index) => {
+                let deleted = self.etcd.pod.take_if(|pod| Some(*pod) == read.pod);
+                self.deletions += u64::from(deleted.is_some());
+                None
+            }
+            Step::Release(command) => Some(Task::Propose(command)),
+            _ => None,
+        }
+    }
+
+    fn writers(&self) -> usize {
+        self.machines
+            .iter()
+            .filter(|one| one.runs.is_some())
+            .count()
+    }
+
+    /// Returns the second at which the Pod ran twice.
+    fn run(&mut self) -> Option<u64> {
+        for second in 1..FAULTY_S + CALM_S {
+            let now_ms = second * 1_000;
+            self.leader.now_ms = now_ms;
+            for index in 0..NAMES.len() {
+                if second < FAULTY_S {
+                    self.inject(index);
+                } else {
+                    let machine = &mut self.machines[index];
+                    (machine.link, machine.paused) = (Link::Whole, false);
+                    machine.booted_ms = machine.booted_ms.or(Some(now_ms));
+                }
+                self.run_machine(index);
+                if self.writers() > 1 {
+                    return Some(second);
+                }
+                self.run_leader(index);
+            }
+            self.run_statefulset();
+            self.settle_restore();
+            let due: Vec<_> = self
+                .tasks
+                .extract_if(.., |(due_ms, ..)| *due_ms <= now_ms)
+                .collect();
+            for (_, index, task) in due {
+                if let Some(next) = self.perform(index, task) {
+                    self.schedule(index, next);
+                }
+            }
+        }
+        None
+    }
+}
+
+#[test]
+fn two_copies_of_a_pod_never_run_and_every_node_returns() {
+    let seeds = if std::env::var_os("KHACTL_ALL").is_some() {
+        2_000
+    } else {
+        100
+    };
+    let mut deletions = 0;
+    for seed in 0..seeds {
+        let mut world = World::new(seed, None);
+        assert_eq!(world.run(), None, "seed {seed}");
+        let fencing = &world.leader.state.nodes.fencing;
+        let is_calm = fencing.restore.is_none() && NAMES.iter().all(|name| !fencing.stops(name));
+        assert!(is_calm && world.writers() == 1, "seed {seed}: {fencing:?}");
+        deletions += world.deletions;
+    }
+    assert!(deletions > 3 * seeds, "only {deletions} Pods were moved");
+}
+
+#[test]
+fn without_any_one_defense_two_copies_run() {
+    use Control::{IgnoresRestore, NoBarrier, NoGate, NoMark, TrustsFailedCommand};
+    for control in [
+        NoGate,
+        NoMark,
+        TrustsFailedCommand,
+        NoBarrier,
+        IgnoresRestore,
+    ] {
+        let fails = |seed| World::new(seed, Some(control)).run().is_some();
+        assert!((0..1_000).any(fails), "{control:?}");
+    }
+}
