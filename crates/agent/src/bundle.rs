@@ -14,7 +14,7 @@ mod pull;
 
 use khactl_host::bundle::{MANIFEST, MANIFEST_BYTES_MAX, Manifest};
 use khactl_host::files;
-use khactl_model::spec::ValidSpec;
+use khactl_model::spec::{NodesSpec, ValidSpec};
 use khactl_model::state::ClusterState;
 use khactl_proto::v1::CheckBundleRequest;
 use rustix::fs::{Access, access};
@@ -69,14 +69,18 @@ impl RequiredBundle {
         }
     }
 
-    /// The node bundles of the active spec and of the upgrade in progress.
+    /// The node bundles of the active spec and of the upgrade in progress, including the pools'.
     pub(crate) fn of_nodes(state: &ClusterState) -> Vec<Self> {
         let spec = state.readable_spec();
         let nodes = spec.as_ref().and_then(|spec| spec.nodes.as_ref());
-        let active = nodes.map(|nodes| nodes.bundle.as_str());
-        active
+        let next = state.nodes.next_bundle.iter();
+        let next = next.chain(state.nodes.pools.next_bundles.values());
+        let mut seen = std::collections::BTreeSet::new();
+        nodes
             .into_iter()
-            .chain(state.nodes.next_bundle.as_deref())
+            .flat_map(NodesSpec::bundles)
+            .chain(next.map(String::as_str))
+            .filter(|directory| seen.insert(*directory))
             .map(Self::for_nodes)
             .collect()
     }

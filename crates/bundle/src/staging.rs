@@ -41,8 +41,26 @@ impl Staging {
     /// # Errors
     /// The manifest is invalid or for another architecture; an I/O error.
     pub fn begin(target: &Path, text: &[u8]) -> Result<Self, BundleError> {
+        Self::begin_if(target, text, |manifest| manifest.arch == host_arch())
+    }
+
+    /// Like [`Self::begin`], but accepts a node bundle of any architecture: a member only serves it.
+    ///
+    /// # Errors
+    /// As [`Self::begin`].
+    pub fn begin_on_member(target: &Path, text: &[u8]) -> Result<Self, BundleError> {
+        Self::begin_if(target, text, |manifest| {
+            manifest.arch == host_arch() || manifest.is_for_nodes()
+        })
+    }
+
+    fn begin_if(
+        target: &Path,
+        text: &[u8],
+        fits: fn(&Manifest) -> bool,
+    ) -> Result<Self, BundleError> {
         let manifest = Manifest::parse_strict(text)?;
-        if manifest.arch != host_arch() {
+        if !fits(&manifest) {
             return Err(BundleError::WrongArchitecture {
                 what: format!("the bundle of Kubernetes {}", manifest.kubernetes),
                 found: manifest.arch,

@@ -12,7 +12,7 @@ use crate::create::{BundleOptions, gather};
 use crate::digest;
 use crate::download::Progress;
 use crate::error::BundleError;
-use crate::manifest::{MANIFEST, Manifest, is_plain_name};
+use crate::manifest::{MANIFEST, Manifest, host_arch, is_plain_name};
 use crate::node;
 use crate::staging::{Staging, is_intact, make_directory, taken};
 
@@ -55,7 +55,8 @@ impl Store {
         Self(directory.into())
     }
 
-    /// Imports an archive under `name`, by default its Kubernetes version or [`node::directory_name`]. Idempotent.
+    /// Imports an archive under `name`, by default its Kubernetes version or [`node::directory_name`]. A node bundle may be for
+    /// another architecture, which its default name then ends with. Idempotent.
     ///
     /// # Errors
     /// The bundle is damaged, altered, for another architecture or lacks the digest `wanted`; the name is taken; an I/O error. Nothing
@@ -78,10 +79,10 @@ impl Store {
             });
         }
         let manifest = Manifest::parse_strict(&text)?;
-        let usual = if manifest.is_for_nodes() {
-            node::directory_name(&manifest.kubernetes)
-        } else {
-            manifest.kubernetes.clone()
+        let usual = match node::directory_name(&manifest.kubernetes) {
+            _ if !manifest.is_for_nodes() => manifest.kubernetes.clone(),
+            name if manifest.arch == host_arch() => name,
+            name => format!("{name}-{}", manifest.arch),
         };
         let name = name.unwrap_or(&usual);
         if !is_plain_name(name) {
@@ -108,7 +109,7 @@ impl Store {
                 Some(there) if there == text => {
                     let intact = is_intact(&target, &manifest);
                     if !intact {
-                        let staging = Staging::begin(&target, &text)?;
+                        let staging = Staging::begin_on_member(&target, &text)?;
                         if let Err(error) = reader.unpack(&staging) {
                             let _ = staging.discard();
                             return Err(error);
@@ -121,7 +122,7 @@ impl Store {
                 _ => Err(taken(&target)),
             };
         }
-        let staging = Staging::begin(&target, &text)?;
+        let staging = Staging::begin_on_member(&target, &text)?;
         mark_operator_owned(&staging.path(""))?;
         match reader.unpack(&staging) {
             Ok(()) => staging.commit()?,

@@ -81,6 +81,22 @@ impl Bundle {
         directory: impl Into<PathBuf>,
         digests: &DigestCache,
     ) -> Result<Self, HostError> {
+        let bundle = Self::open_to_serve(directory, digests).await?;
+        if bundle.manifest.arch != host_arch() {
+            return Err(HostError::WrongArchitecture {
+                bundle: bundle.directory,
+                bundle_arch: bundle.manifest.arch,
+                host_arch: host_arch().to_owned(),
+            });
+        }
+        Ok(bundle)
+    }
+
+    /// Like [`Self::open`], for a bundle of any architecture whose binaries this host does not run.
+    pub async fn open_to_serve(
+        directory: impl Into<PathBuf>,
+        digests: &DigestCache,
+    ) -> Result<Self, HostError> {
         let directory = directory.into();
         let path = directory.join(MANIFEST);
         let missing = |source| HostError::ManifestMissing {
@@ -94,13 +110,6 @@ impl Bundle {
             })
             .map_err(missing)?;
         let manifest = parse(&directory, &text)?;
-        if manifest.arch != host_arch() {
-            return Err(HostError::WrongArchitecture {
-                bundle: directory,
-                bundle_arch: manifest.arch,
-                host_arch: host_arch().to_owned(),
-            });
-        }
         Ok(Self {
             directory,
             manifest,

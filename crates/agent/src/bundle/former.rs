@@ -43,7 +43,7 @@ pub(super) async fn prune(config: &Config, state: &ClusterState) {
     }
 }
 
-/// Of the `candidates` that khad fetched, deletes the unused node bundles except the one fetched last.
+/// Of the `candidates` that khad fetched, deletes the unused node bundles except the one fetched last for each architecture.
 pub(super) async fn prune_node_bundles(candidates: BTreeSet<PathBuf>, used: &[RequiredBundle]) {
     // The spec may name a bundle through a symbolic link.
     let used: Vec<_> = used
@@ -53,16 +53,18 @@ pub(super) async fn prune_node_bundles(candidates: BTreeSet<PathBuf>, used: &[Re
     let mut unused = Vec::new();
     for bundle in candidates {
         if !used.contains(&bundle.canonicalize().ok())
-            && nodes::digest(&bundle.to_string_lossy()).await.is_some()
+            && let Some((_, manifest)) = nodes::digest(&bundle.to_string_lossy()).await
         {
             let marker = bundle.join(FETCHED).metadata();
-            unused.push((marker.and_then(|found| found.modified()).ok(), bundle));
+            let fetched_at = marker.and_then(|found| found.modified()).ok();
+            unused.push((manifest.arch, fetched_at, bundle));
         }
     }
     unused.sort();
-    unused.pop();
-    for (_, bundle) in unused {
-        if let Err(error) = fetched::remove_one(&bundle).await {
+    for ((arch, _, bundle), (later, ..)) in unused.iter().zip(&unused[unused.len().min(1)..]) {
+        if arch == later
+            && let Err(error) = fetched::remove_one(bundle).await
+        {
             tracing::warn!(error = %chain(&error), "an unused node bundle was not deleted");
         }
     }
@@ -115,10 +117,15 @@ mod tests {
             std::fs::write(path.join(FETCHED), "").unwrap();
             path
         });
+        let foreign = dir.path().join("0");
+        nodes::tests::write_bundle_for(&foreign, "v1.34.3", "", "s390x");
+        std::fs::write(foreign.join(FETCHED), "").unwrap();
         let link = dir.path().join("link");
         std::os::unix::fs::symlink(&bundles[1], &link).unwrap();
         let used = [RequiredBundle::for_nodes(link.to_str().unwrap())];
-        prune_node_bundles(bundles.clone().into(), &used).await;
+        let candidates = bundles.iter().chain([&foreign]).cloned();
+        prune_node_bundles(candidates.collect(), &used).await;
+        assert!(foreign.exists());
         assert_eq!(bundles.map(|path| path.exists()), [true, true, false, true]);
     }
 }

@@ -309,7 +309,7 @@ async fn fetch_from(
         return Err(why);
     }
     let target = wanted.directory.clone();
-    let staging = blocking(move || Staging::begin(&target, &text)).await?;
+    let staging = blocking(move || Staging::begin_on_member(&target, &text)).await?;
     fetched::record(&cluster.config, &wanted.directory, staging.path(FETCHED))
         .await
         .map_err(|error| chain(&error))?;

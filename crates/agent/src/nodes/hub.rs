@@ -1,6 +1,6 @@
 //! Holds the nodes' `Exchange` calls on the leader until there is something to tell them.
 
-use khactl_model::nodes::{NodeConfig, SYNC_HOLD_MS};
+use khactl_model::nodes::{NodeConfigs, SYNC_HOLD_MS};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::ClusterState;
 use khactl_plan::nodes::{Assignment, Common, peers};
@@ -30,7 +30,7 @@ impl Snapshot {
     pub(crate) fn new(
         spec: &ClusterSpec,
         state: &ClusterState,
-        config: Option<NodeConfig>,
+        configs: impl Into<NodeConfigs>,
     ) -> Self {
         let mut nodes = BTreeMap::new();
         for (name, node) in &state.nodes.records {
@@ -41,11 +41,21 @@ impl Snapshot {
         }
         let peers_json = json(&peers(spec, nodes.values()));
         Self {
-            common: Common::new(spec, state, config),
+            common: Common::new(spec, state, configs),
             nodes,
             peers_id: khactl_plan::sha256_hex(&peers_json),
             peers_json,
         }
+    }
+
+    pub(crate) fn with_pulls(mut self, pulls: Option<khactl_model::nodes::Pulls>) -> Self {
+        self.common = self.common.with_pulls(pulls);
+        self
+    }
+
+    pub(crate) fn with_lost(mut self, lost: Vec<khactl_model::nodes::Peer>) -> Self {
+        self.common = self.common.with_lost(lost);
+        self
     }
 
     /// How long one copy of the peer list occupies the sender; zero for a short list.

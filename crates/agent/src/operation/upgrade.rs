@@ -4,6 +4,7 @@
 mod checks;
 mod etcd;
 mod nodes;
+mod pools;
 
 use khactl_backup::FullKind;
 use khactl_errors::codes;
@@ -59,8 +60,8 @@ pub(crate) async fn apply(
     let is_target = state.upgrade_target().is_some_and(|to| to.bundle == bundle);
     let begin = match &state.upgrades.current {
         Some(upgrade) if is_target => {
-            if !request.node_bundle.is_empty() {
-                nodes::record(&member.cluster, actor, &request.node_bundle, &upgrade.to).await?;
+            if !request.node_bundle.is_empty() || !request.pool_bundles.is_empty() {
+                nodes::record(&member.cluster, actor, request, &upgrade.to).await?;
             }
             progress.finished(CHECK, true).await;
             resume(upgrade)
@@ -84,13 +85,13 @@ pub(crate) async fn apply(
                 return Ok(());
             }
             if let Some(upgrade) = unfinished {
-                nodes::record(&member.cluster, actor, &request.node_bundle, &plan.to).await?;
+                nodes::record(&member.cluster, actor, request, &plan.to).await?;
                 replace_bundle(&member.cluster, actor, &plan.to).await?;
                 resume(upgrade)
             } else {
                 Box::pin(etcd::prepare(agent, member, &spec, &plan, &progress)).await?;
                 Box::pin(back_up(member, &spec, &progress)).await?;
-                nodes::record(&member.cluster, actor, &request.node_bundle, &plan.to).await?;
+                nodes::record(&member.cluster, actor, request, &plan.to).await?;
                 UpgradeCommand::Begin {
                     from: plan.from,
                     to: plan.to,

@@ -3,12 +3,12 @@
 use khactl_errors::codes;
 use khactl_model::command::{AddToken, Command};
 use khactl_model::nodes::NODE_TOKEN_PREFIX;
-use khactl_model::state::{NODES_MAX, Role};
+use khactl_model::state::{NODES_MAX, PoolCommand, Role};
 use khactl_pki::JoinToken;
 use khactl_proto::v1;
 
 use crate::error::AgentError;
-use crate::operation::worker_token;
+use crate::operation::{pools, worker_token};
 use crate::pki::issue;
 use crate::state::member::Member;
 use crate::state::member_record::MemberRecord;
@@ -26,6 +26,24 @@ pub(super) async fn create(
     actor: &str,
     request: v1::CreateTokenRequest,
 ) -> Result<v1::CreateTokenResponse, AgentError> {
+    create_in(member, actor, request, None).await
+}
+
+/// With a `pool`, the token admits nodes into it.
+pub(super) async fn create_in(
+    member: &Member,
+    actor: &str,
+    request: v1::CreateTokenRequest,
+    pool: Option<String>,
+) -> Result<v1::CreateTokenResponse, AgentError> {
+    if pool.is_some() && request.role != Role::Node.as_str() {
+        return Err(AgentError::new(
+            codes::POOL_NOT_FOR_HOST,
+            CREATE,
+            "only a node token can have a pool",
+            "add `--role node`, or leave out `--pool`",
+        ));
+    }
     super::enrol::refuse_in_rehearsal(CREATE, &member.cluster.state())?;
     if request.ttl_ms == 0 || request.ttl_ms > TTL_MAX_MS {
         return Err(AgentError::new(
@@ -54,9 +72,8 @@ pub(super) async fn create(
     let (uses_max, prefix) = if role == Role::Node {
         member.cluster.barrier().await?;
         let spec = member.cluster.state().readable_spec();
-        if spec.is_none_or(|spec| spec.nodes.is_none()) {
-            return Err(crate::nodes::disabled(CREATE));
-        }
+        let spec = spec.ok_or_else(|| crate::nodes::disabled(CREATE))?;
+        pools::require(CREATE, &spec, pool.as_deref())?;
         (NODES_MAX, NODE_TOKEN_PREFIX)
     } else {
         (USES_MAX, "")
@@ -73,19 +90,17 @@ pub(super) async fn create(
     let token = JoinToken::new(&issue::entropy()?, issue::agent_pin(&state)?);
     let expires_at_ms =
         time::wall_ms().saturating_add(i64::try_from(request.ttl_ms).unwrap_or(i64::MAX));
+    let record = AddToken {
+        id: token.id().to_owned(),
+        secret_hash: token.secret_hash().to_vec(),
+        role,
+        host_name: (!request.host_name.is_empty()).then_some(request.host_name),
+        expires_at_ms,
+        uses: request.uses,
+    };
     member
         .cluster
-        .propose(
-            actor,
-            Command::AddToken(AddToken {
-                id: token.id().to_owned(),
-                secret_hash: token.secret_hash().to_vec(),
-                role,
-                host_name: (!request.host_name.is_empty()).then_some(request.host_name),
-                expires_at_ms,
-                uses: request.uses,
-            }),
-        )
+        .propose(actor, add_command(record, pool))
         .await
         .map_err(|r| r.with_context(CREATE))?;
     let text = format!("{prefix}{}", token.text().as_str());
@@ -99,6 +114,20 @@ pub(super) async fn create(
     })
 }
 
+fn add_command(token: AddToken, pool: Option<String>) -> Command {
+    let Some(pool) = pool else {
+        return Command::AddToken(token);
+    };
+    Command::from(PoolCommand::AddToken {
+        id: token.id,
+        secret_hash: token.secret_hash,
+        host_name: token.host_name,
+        expires_at_ms: token.expires_at_ms,
+        uses: token.uses,
+        pool,
+    })
+}
+
 pub(super) async fn list(member: &Member) -> Result<v1::ListTokensResponse, AgentError> {
     member.cluster.barrier().await?;
     let state = member.cluster.state();
@@ -107,6 +136,10 @@ pub(super) async fn list(member: &Member) -> Result<v1::ListTokensResponse, Agen
         .values()
         .cloned()
         .map(|token| v1::Token {
+            pool: state
+                .pool_of_token(&token.id)
+                .unwrap_or_default()
+                .to_owned(),
             id: token.id,
             role: token.role.as_str().to_owned(),
             host_name: token.host_name.unwrap_or_default(),

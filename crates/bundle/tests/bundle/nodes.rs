@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use khactl_bundle::node::{BINARIES, CNI_PLUGINS, Image, NodeOptions, PAUSE_IMAGE};
 use khactl_bundle::{
-    BundleOptions, Contents, MANIFEST, Manifest, Source, Store, create, digest, host_arch, install,
+    BundleOptions, Contents, MANIFEST, Manifest, Source, Staging, Store, create, digest, host_arch,
+    install,
 };
 use serde_json::{Value, json};
 
@@ -15,7 +16,11 @@ use crate::upstream::Upstream;
 const RUNC: &str = "/opencontainers/runc/releases/download/v1.3.0";
 
 fn site() -> Upstream {
-    let (site, arch) = (Upstream::start(), host_arch());
+    site_for(host_arch())
+}
+
+fn site_for(arch: &str) -> Upstream {
+    let site = Upstream::start();
     let publish = |path: &str, suffix: &str, bytes: &[u8]| {
         let line = format!(
             "{}  {}\n",
@@ -240,4 +245,25 @@ fn a_modified_runtime_is_not_installed_and_local_versions_are_not_guessed() {
     );
     install(&local, &mut |_| {}).unwrap();
     assert_eq!(manifest_of(&local.out).programs["runc"].version, "unknown");
+}
+
+#[test]
+fn a_member_imports_a_bundle_of_another_architecture_that_a_node_refuses() {
+    let dir = tempfile::tempdir().unwrap();
+    let arch = if host_arch() == "amd64" {
+        "arm64"
+    } else {
+        "amd64"
+    };
+    let wanted = BundleOptions {
+        arch: arch.to_owned(),
+        ..options(&site_for(arch).url(), versions(), dir.path().to_owned())
+    };
+    let made = create(&wanted, &mut |_| {}).unwrap();
+    let store = Store::new(dir.path().join("store"));
+    let imported = store.import(&made.path, None, None).unwrap();
+    assert!(imported.path.ends_with(format!("nodes-v1.30.1-{arch}")));
+    let text = fs::read(imported.path.join(MANIFEST)).unwrap();
+    let refused = Staging::begin(&dir.path().join("node"), &text).unwrap_err();
+    assert_eq!(refused.code(), "KHA1211");
 }

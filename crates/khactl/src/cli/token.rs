@@ -35,6 +35,9 @@ pub struct TokenCreateArgs {
     /// The only host that may use it; not for workers
     #[arg(long, value_name = "NAME")]
     pub host: Option<String>,
+    /// The pool of `spec.nodes.pools` that the nodes join; only with `--role node`
+    #[arg(long, value_name = "NAME")]
+    pub pool: Option<String>,
     /// Print the full join command instead of only the token; implied for workers
     #[arg(long)]
     pub print_join_command: bool,

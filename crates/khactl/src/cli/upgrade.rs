@@ -52,6 +52,9 @@ pub struct UpgradeTarget {
     /// The directory of the new node bundle; by default, the one of the same version beside the new bundle
     #[arg(long, value_name = "DIR")]
     pub node_bundle: Option<PathBuf>,
+    /// The new node bundle of a pool that has its own; repeat it for each pool
+    #[arg(long, value_name = "POOL=DIR", value_parser = pool_bundle)]
+    pub pool_bundle: Vec<(String, PathBuf)>,
     /// Run a new minor version without emulating the previous one; this cannot be rolled back
     #[arg(long)]
     pub no_emulation: bool,
@@ -69,4 +72,11 @@ pub struct UpgradeArgs {
     /// How long to wait for completion
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = timespan::parse)]
     pub timeout: Duration,
+}
+
+fn pool_bundle(text: &str) -> Result<(String, PathBuf), String> {
+    text.split_once('=')
+        .filter(|(pool, directory)| !pool.is_empty() && !directory.is_empty())
+        .map(|(pool, directory)| (pool.to_owned(), directory.into()))
+        .ok_or_else(|| "write POOL=DIR".to_owned())
 }

@@ -3,7 +3,9 @@
 use std::io::Write as _;
 
 use jiff::Timestamp;
-use khactl_proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Token};
+use khactl_proto::v1::{
+    CreatePoolTokenRequest, CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Token,
+};
 use serde::Serialize;
 use serde_json::json;
 
@@ -36,6 +38,8 @@ struct Shown {
     id: String,
     role: String,
     host: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pool: String,
     state: &'static str,
     expires_at: String,
     uses_left: u32,
@@ -71,11 +75,16 @@ async fn create(agent: &Agent, args: &TokenCreateArgs, output: Output) -> Result
         uses,
         host_name: args.host.clone().unwrap_or_default(),
     };
-    let answer = agent
-        .connect()
-        .await?
-        .create_token(request)
-        .await
+    let answer = if let Some(pool) = args.pool.clone() {
+        let token = Some(request);
+        let mut client = agent.pools().await?;
+        client
+            .create_token(CreatePoolTokenRequest { token, pool })
+            .await
+    } else {
+        agent.connect().await?.create_token(request).await
+    };
+    let answer = answer
         .map_err(|status| failure(agent, "create a token", &status))?
         .into_inner();
     let created = Created {
@@ -169,6 +178,7 @@ fn shown(token: Token, now_ms: i64) -> Shown {
         id: token.id,
         role: token.role,
         host: token.host_name,
+        pool: token.pool,
         state,
         expires_at: time(token.expires_at_ms),
         uses_left: token.uses_left,
@@ -190,7 +200,10 @@ fn render(tokens: &[Shown]) -> String {
     let rows = tokens.iter().map(|token| {
         vec![
             token.id.clone(),
-            token.role.clone(),
+            match token.pool.as_str() {
+                "" => token.role.clone(),
+                pool => format!("{}/{pool}", token.role),
+            },
             or_dash(&token.host),
             token.state.into(),
             or_dash(&token.expires_at),
@@ -227,6 +240,7 @@ mod tests {
     fn token(id: &str) -> Token {
         Token {
             reusable: false,
+            pool: String::new(),
             id: id.into(),
             role: "control-plane".into(),
             host_name: String::new(),

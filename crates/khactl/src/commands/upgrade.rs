@@ -119,6 +119,11 @@ fn request(target: &UpgradeTarget) -> UpgradeRequest {
             .as_deref()
             .map(absolute)
             .unwrap_or_default(),
+        pool_bundles: target
+            .pool_bundle
+            .iter()
+            .map(|(pool, directory)| (pool.clone(), absolute(directory)))
+            .collect(),
         no_emulation: target.no_emulation,
         allow_removed_apis: target.allow_removed_apis,
     }

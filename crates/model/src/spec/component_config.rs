@@ -14,23 +14,13 @@ type Field = (&'static str, Type);
 
 pub(super) fn validate(spec: &ClusterSpec, r: &mut Reader) {
     if let Some(kubelet) = &spec.addons.kubelet {
-        let config = Config {
-            path: "spec.addons.kubelet.config",
-            values: &kubelet.config,
-        };
-        config.check(r, "kubelet.config.k8s.io/", "KubeletConfiguration", KUBELET);
-        config.warn_of_default(
-            r,
-            "clusterDNS",
-            &json!(["10.96.0.10"]),
-            &json!([spec.dns_address()]),
-        );
-        config.warn_of_default(
-            r,
-            "clusterDomain",
-            &json!(CLUSTER_DOMAIN),
-            &json!(spec.network.cluster_domain),
-        );
+        check_kubelet(spec, r, "spec.addons.kubelet.config", &kubelet.config);
+    }
+    for (name, pool) in spec.nodes.iter().flat_map(|nodes| &nodes.pools) {
+        if let Some(kubelet) = &pool.kubelet {
+            let path = format!("spec.nodes.pools.{name}.kubelet.config");
+            check_kubelet(spec, r, &path, &kubelet.config);
+        }
     }
     if let Some(proxy) = &spec.addons.kube_proxy {
         let config = Config {
@@ -49,8 +39,25 @@ pub(super) fn validate(spec: &ClusterSpec, r: &mut Reader) {
     }
 }
 
+fn check_kubelet(spec: &ClusterSpec, r: &mut Reader, path: &str, values: &Map<String, Value>) {
+    let config = Config { path, values };
+    config.check(r, "kubelet.config.k8s.io/", "KubeletConfiguration", KUBELET);
+    config.warn_of_default(
+        r,
+        "clusterDNS",
+        &json!(["10.96.0.10"]),
+        &json!([spec.dns_address()]),
+    );
+    config.warn_of_default(
+        r,
+        "clusterDomain",
+        &json!(CLUSTER_DOMAIN),
+        &json!(spec.network.cluster_domain),
+    );
+}
+
 struct Config<'a> {
-    path: &'static str,
+    path: &'a str,
     values: &'a Map<String, Value>,
 }
 

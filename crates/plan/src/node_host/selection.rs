@@ -36,6 +36,9 @@ pub struct Rejection {
     pub id: String,
     /// The process that failed.
     pub process: String,
+    /// The name of the flag from `kubelet.extraArgs` that the kubelet has refused, if that was the cause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flag: Option<String>,
     /// Once the turn of the failure has ended, a turn is a new one.
     pub turn_ended: bool,
 }
@@ -83,6 +86,7 @@ pub(super) fn next(cx: &Cx<'_>) -> Selection {
         next.rejection = Some(Rejection {
             id: config.id.clone(),
             process: failed.to_string(),
+            flag: refused_flag(&config.kubelet_args, &facts.process(failed).output),
             turn_ended: !turn,
         });
         next.config = next.previous.take();
@@ -90,7 +94,41 @@ pub(super) fn next(cx: &Cx<'_>) -> Selection {
     next
 }
 
+/// The name comes from the spec, so no text of the log reaches the status.
+fn refused_flag(args: &[String], output: &str) -> Option<String> {
+    let mut lines = output.lines();
+    let error = lines.find(|line| line.contains("failed to parse kubelet flag"))?;
+    let is_named = |name: &&str| {
+        let mut words = error.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
+        words.any(|word| word == *name)
+    };
+    let mut names = args.iter().filter_map(|arg| Some(arg.split_once('=')?.0));
+    names.find(is_named).map(str::to_owned)
+}
+
 fn fails(cx: &Cx<'_>, daemon: Daemon) -> bool {
     let record = cx.history.process(daemon);
     record.exits >= EXITS_MAX || record.unhealthy_ms(cx.now_ms) >= UNHEALTHY_MS_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_flag_of_the_spec_is_named_as_the_cause() {
+        let args = ["--max=1", "--max-pods=many"].map(str::to_owned);
+        for (error, flag) in [
+            ("unknown flag: --max", Some("--max")),
+            (
+                r#"invalid argument \"many\" for \"--max-pods\" flag"#,
+                Some("--max-pods"),
+            ),
+            ("unknown flag: --other", None),
+        ] {
+            let output = format!(r#""command failed" err="failed to parse kubelet flag: {error}""#);
+            assert_eq!(refused_flag(&args, &output).as_deref(), flag);
+        }
+        assert_eq!(refused_flag(&args, "Flag --max has been deprecated"), None);
+    }
 }

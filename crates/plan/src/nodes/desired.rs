@@ -1,9 +1,12 @@
 //! The desired state of the nodes: a large part that they share, and a small one for each.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use khactl_model::AGENT_PORT;
-use khactl_model::nodes::{Desired, NetworkConfig, NodeConfig, Peer, Trust, overlay_address};
+use khactl_model::nodes::{
+    Desired, NetworkConfig, NodeConfig, NodeConfigs, Peer, Trust, overlay_address,
+};
 use khactl_model::releases::Minor;
 use khactl_model::spec::{AddressPrefix, ClusterSpec, Endpoint};
 use khactl_model::state::{ClusterState, Host, Key, Role};
@@ -20,7 +23,8 @@ fn id_of(value: &impl Serialize) -> String {
 
 /// What the spec asks of containerd and the kubelet, given the digest and the kubelet version of its node bundle.
 pub fn config(spec: &ClusterSpec, bundle_digest: &str, version: &str) -> NodeConfig {
-    let kubelet = spec.addons.kubelet.as_ref();
+    let (kubelet, nodes) = (spec.addons.kubelet.as_ref(), spec.nodes.as_ref());
+    let flags = nodes.and_then(|nodes| nodes.kubelet.as_ref());
     let mut config = NodeConfig {
         id: String::new(),
         bundle_digest: bundle_digest.to_owned(),
@@ -30,7 +34,13 @@ pub fn config(spec: &ClusterSpec, bundle_digest: &str, version: &str) -> NodeCon
             .map(|kubelet| kubelet.config.clone())
             .unwrap_or_default(),
         pause_image: spec.addons.repository().to_owned(),
-        protect_host: spec.nodes.as_ref().and_then(|nodes| nodes.protect_hosts) == Some(true),
+        protect_host: nodes.and_then(|nodes| nodes.protect_hosts) == Some(true),
+        containerd: nodes.and_then(|nodes| nodes.containerd.clone()),
+        kubelet_args: flags
+            .iter()
+            .flat_map(|flags| flags.extra_args.each())
+            .map(|(name, value)| format!("--{name}={value}"))
+            .collect(),
     };
     let mut canonical = serde_json::json!(config);
     canonical.sort_all_objects();
@@ -45,11 +55,32 @@ pub fn config(spec: &ClusterSpec, bundle_digest: &str, version: &str) -> NodeCon
 pub struct Common {
     id: String,
     desired: Desired,
+    pools: BTreeMap<String, PoolPart>,
+}
+
+/// What replaces the common settings for the nodes of one pool.
+#[derive(Debug, PartialEq, Eq)]
+struct PoolPart {
+    id: String,
+    config: Option<NodeConfig>,
+    taints: Vec<String>,
+}
+
+fn pool_parts(spec: &ClusterSpec, configs: &NodeConfigs) -> BTreeMap<String, PoolPart> {
+    let part = |pool: &str| {
+        let own = spec.for_pool(Some(pool))?;
+        let (config, taints) = (configs.pools.get(pool).cloned(), taints(&own, false));
+        let id = id_of(&(&config, &taints));
+        Some((pool.to_owned(), PoolPart { id, config, taints }))
+    };
+    spec.pool_names().filter_map(part).collect()
 }
 
 impl Common {
-    /// Without `config`, nodes keep the configuration that they have.
-    pub fn new(spec: &ClusterSpec, state: &ClusterState, config: Option<NodeConfig>) -> Self {
+    /// A node whose configuration is not in `configs` keeps the one that it has.
+    pub fn new(spec: &ClusterSpec, state: &ClusterState, configs: impl Into<NodeConfigs>) -> Self {
+        let configs: NodeConfigs = configs.into();
+        let pools = pool_parts(spec, &configs);
         let vips: Vec<IpAddr> = spec.vip.addresses.iter().map(|vip| vip.address()).collect();
         let port = spec.control_plane.api_server.port;
         let servers = state
@@ -62,7 +93,7 @@ impl Common {
             vips,
             pod_cidrs: spec.effective_pod_cidr().ranges().collect(),
             service_cidrs: spec.effective_service_cidr().ranges().collect(),
-            config,
+            config: configs.base,
             registry_mirrors: spec
                 .nodes
                 .iter()
@@ -70,6 +101,7 @@ impl Common {
                 .collect(),
             network: has_builtin_network(spec).then(|| NetworkConfig {
                 ranges: Vec::new(),
+                lost: Vec::new(),
                 api_service: Some(SocketAddr::new(spec.kubernetes_service_address(), 443)),
                 api_servers: servers
                     .map(|host| SocketAddr::new(host.address, port))
@@ -77,27 +109,56 @@ impl Common {
                 mtu: spec.nodes.as_ref().and_then(|nodes| nodes.mtu),
             }),
             last_restore: state.nodes.last_restore,
+            automatic_repair: spec.repair.automatic && state.feature_level >= 3,
             ..Desired::default()
         };
         Self {
             id: id_of(&desired),
             desired,
+            pools,
         }
+    }
+
+    /// Without `pulls`, nodes keep the settings that they have.
+    #[must_use]
+    pub fn with_pulls(mut self, pulls: Option<khactl_model::nodes::Pulls>) -> Self {
+        self.id = id_of(&(&self.id, &pulls));
+        self.desired.pulls = pulls.map(Box::new);
+        self
+    }
+
+    /// Names the lost nodes to whose Pods the others reset their connections.
+    #[must_use]
+    pub fn with_lost(mut self, lost: Vec<Peer>) -> Self {
+        if let Some(network) = self.desired.network.as_mut().filter(|_| !lost.is_empty()) {
+            self.id = id_of(&(&self.id, &lost));
+            network.lost = lost;
+        }
+        self
     }
 
     /// Changes whenever [`Self::desired`] does, and is the same on every member.
     pub fn id(&self, own: &Assignment) -> String {
-        id_of(&(&self.id, own))
+        let part = own.pool.as_ref().and_then(|pool| self.pools.get(pool));
+        id_of(&(&self.id, part.map(|part| &part.id), own))
     }
 
     pub fn desired(&self, own: &Assignment) -> Desired {
         let mut desired = self.desired.clone();
         desired.address = Some(own.address);
+        desired.taints.clone_from(&own.taints);
+        if let Some(pool) = &own.pool {
+            let part = self.pools.get(pool);
+            desired.config = part.and_then(|part| part.config.clone());
+            desired
+                .taints
+                .clone_from(part.map_or(&own.taints, |part| &part.taints));
+        }
         desired.config = desired.config.filter(|_| own.has_kubelet);
         desired.switch = own.switch && desired.config.is_some();
-        desired.taints.clone_from(&own.taints);
         desired.reboot_from.clone_from(&own.reboot_from);
         desired.stop = own.stop;
+        desired.gate.clone_from(&own.gate);
         if let Some(network) = &mut desired.network {
             network.ranges.clone_from(&own.ranges);
         }
@@ -138,13 +199,22 @@ pub struct Assignment {
     address: IpAddr,
     ranges: Vec<AddressPrefix>,
     has_kubelet: bool,
+    pool: Option<String>,
     taints: Vec<String>,
     switch: bool,
     reboot_from: Option<String>,
     stop: bool,
+    gate: Option<khactl_model::nodes::Gate>,
 }
 
 impl Assignment {
+    /// For a host that is joining, whose pool is not recorded yet.
+    #[must_use]
+    pub fn in_pool(mut self, pool: Option<&str>) -> Self {
+        self.pool = pool.map(str::to_owned);
+        self
+    }
+
     /// The host needs no record yet, so that it can check itself before it is admitted.
     pub fn new(spec: &ClusterSpec, state: &ClusterState, name: &str, address: IpAddr) -> Self {
         let (member, record) = (state.hosts.get(name), state.nodes.records.get(name));
@@ -162,6 +232,7 @@ impl Assignment {
                     .unwrap_or_default(),
             },
             has_kubelet: without_kubelet.is_none(),
+            pool: state.pool_of(name).map(str::to_owned),
             taints: taints(spec, member.is_some()),
             switch: state.node_switches(name),
             // khad reboots a member.
@@ -169,7 +240,8 @@ impl Assignment {
                 .reboot_from(name)
                 .filter(|_| member.is_none())
                 .map(str::to_owned),
-            stop: record.is_some_and(|node| node.stopping),
+            stop: record.is_some_and(|node| node.stopping) || state.nodes.fencing.stops(name),
+            gate: super::fencing::gate::of(spec, state, name).filter(|_| without_kubelet.is_none()),
         }
     }
 }

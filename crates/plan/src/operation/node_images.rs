@@ -1,20 +1,21 @@
 //! When the add-ons may change to the images of a new node bundle. Without a registry, a Pod cannot start on a node that lacks them.
 
-use khactl_model::nodes::{NODE_SILENT_MS, NodeFacts};
+use khactl_model::nodes::{NODE_SILENT_MS, NodeConfigs, NodeFacts};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::ClusterState;
 
-use super::node_rollout::{aborted, was_updated};
+use super::node_rollout::{was_aborted, was_updated};
 use crate::nodes::has_kubelet;
 
-/// Why the add-ons have to wait for the images of the node configuration `config`, if they do.
+/// Why the add-ons have to wait for the images of the node configurations `configs`, if they do.
 ///
-/// Silent nodes and those in maintenance are skipped. If most nodes are silent, the leader suspects its own view, and waits.
+/// Silent nodes, those in maintenance and those without such a configuration are skipped.
+/// If most nodes are silent, the leader suspects its own view, and waits.
 pub fn lacking_images(
     spec: &ClusterSpec,
     state: &ClusterState,
     facts: &NodeFacts,
-    config: &str,
+    configs: &NodeConfigs,
     now_ms: u64,
 ) -> Option<String> {
     let in_service = state.nodes.records.iter().filter(|(name, node)| {
@@ -24,6 +25,9 @@ pub fn lacking_images(
     });
     let (mut total, mut silent) = (0, Vec::new());
     for (name, _) in in_service {
+        let Some(config) = configs.of(state, name).map(|config| config.id.as_str()) else {
+            continue;
+        };
         total += 1;
         let Some(report) = facts.report(name, now_ms) else {
             silent.push(name);
@@ -36,7 +40,7 @@ pub fn lacking_images(
                 return Some(format!("{name} has not imported them yet"));
             }
             None if report.config_id != config
-                && aborted(state) != Some(config)
+                && !was_aborted(state, name, config)
                 && !was_updated(state, name, config) =>
             {
                 return Some(format!(

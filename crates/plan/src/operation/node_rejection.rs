@@ -7,6 +7,7 @@
 use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::nodes::NodeReport;
+use khactl_model::state::Operation;
 
 use super::node_rollout::{SETTLE_MS, config_of, takes_part};
 use super::{halt, node_turns};
@@ -21,8 +22,8 @@ fn rejects(report: &NodeReport, config: &str) -> bool {
     report.rejected_id == config && report.config_id != config
 }
 
-/// Pauses the rollout if a node that was told to switch has rejected `config`. Passes if none has.
-pub(super) fn pause(cx: &ClusterCx<'_>, id: u64, config: &str) -> Step {
+/// Pauses the rollout if a node that was told to switch has rejected its configuration. Passes if none has.
+pub(super) fn pause(cx: &ClusterCx<'_>, id: u64, rollout: &Operation) -> Step {
     let switched = cx
         .state
         .turns_in(id)
@@ -31,7 +32,7 @@ pub(super) fn pause(cx: &ClusterCx<'_>, id: u64, config: &str) -> Step {
         let report = cx
             .nodes
             .report(name, cx.now_ms)
-            .filter(|report| rejects(report, config))?;
+            .filter(|report| rejects(report, config_of(rollout, cx.state, name)))?;
         // Until the node learns of this turn, it reports the rejection of an earlier one.
         let left_ms = SETTLE_MS.saturating_sub(cx.wall_ms.abs_diff(turn.since_ms));
         Some(if left_ms > 0 {
@@ -61,8 +62,8 @@ pub(super) fn end_turns(cx: &ClusterCx<'_>) -> Step {
     let Some((id, rollout)) = running.filter(|(_, rollout)| rollout.step_began(REJECTED)) else {
         return Step::Passed;
     };
-    let config = config_of(rollout);
     let has_settled = |name: &str| {
+        let config = config_of(rollout, cx.state, name);
         cx.nodes.report(name, cx.now_ms).is_some_and(|report| {
             rejects(report, config)
                 || (report.config_id == config && node_turns::unready(cx, name, None).is_none())

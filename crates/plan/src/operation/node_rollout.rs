@@ -1,9 +1,11 @@
 //! `node-rollout`: the nodes switch to the spec's bundle and kubelet configuration, `maxUnavailable` at a time. The leader begins it.
-//! Nodes that are silent or in maintenance are left to a later one.
+//! Nodes that are silent or in maintenance are left to a later one. One rollout covers all pools.
+
+use std::collections::BTreeMap;
 
 use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind, StepState};
-use khactl_model::nodes::NodeReport;
+use khactl_model::nodes::{NodeConfig, NodeReport};
 use khactl_model::state::{ABORTED, ClusterState, NodeTurn, Operation};
 use khactl_model::status::Problem;
 
@@ -18,7 +20,7 @@ use crate::effect::Effect;
 use crate::nodes::has_kubelet;
 
 const KIND: OperationKind = OperationKind::NodeRollout;
-/// The parameter with the id of the configuration.
+/// The parameter with the id of the configuration. A pool whose configuration differs has one named `config/POOL`.
 const CONFIG: &str = "config";
 /// The shortest update. A Node's Ready condition may date from before the restart, and a kubelet revises it every ten seconds.
 pub(super) const SETTLE_MS: u64 = 15_000;
@@ -33,20 +35,31 @@ pub(super) fn takes_part(cx: &ClusterCx<'_>, name: &str) -> bool {
     has_kubelet(cx.spec, cx.state, name) && !cx.state.nodes.maintenance.contains_key(name)
 }
 
-/// The reporting nodes that take part. One that has no configuration yet starts with the spec's.
-fn reporting<'a>(cx: &ClusterCx<'a>) -> Vec<(&'a str, &'a NodeReport)> {
+/// The id of the configuration that the spec asks of a node, unless the leader lacks its bundle.
+fn wanted<'a>(cx: &ClusterCx<'a>, name: &str) -> Option<&'a str> {
+    Some(&cx.nodes.configs.of(cx.state, name)?.id)
+}
+
+/// The reporting nodes that take part and lack their configuration, each with that configuration. One that has none yet starts with
+/// the spec's.
+fn outdated<'a>(cx: &ClusterCx<'a>) -> Vec<(&'a str, &'a NodeReport, &'a NodeConfig)> {
     let records = cx.state.nodes.records.iter();
     records
         .filter(|(name, node)| !node.stopping && takes_part(cx, name))
-        .filter_map(|(name, _)| Some((name.as_str(), cx.nodes.report(name, cx.now_ms)?)))
-        .filter(|(_, report)| !report.config_id.is_empty())
+        .filter_map(|(name, _)| {
+            let report = cx.nodes.report(name, cx.now_ms)?;
+            Some((name.as_str(), report, cx.nodes.configs.of(cx.state, name)?))
+        })
+        .filter(|(_, report, config)| !report.config_id.is_empty() && report.config_id != config.id)
         .collect()
 }
 
-fn is_needed(cx: &ClusterCx<'_>, config: &str) -> bool {
-    reporting(cx)
-        .iter()
-        .any(|(name, report)| report.config_id != config && !was_updated(cx.state, name, config))
+/// Whether a node needs an update that was `aborted`, or else one that was not.
+fn is_needed(cx: &ClusterCx<'_>, aborted: bool) -> bool {
+    outdated(cx).iter().any(|(name, _, config)| {
+        !was_updated(cx.state, name, &config.id)
+            && was_aborted(cx.state, name, &config.id) == aborted
+    })
 }
 
 /// Whether the node's last turn updated it to `config`. Its reports then begin no rollout, because they may be false. A rollout in
@@ -55,39 +68,57 @@ pub(super) fn was_updated(state: &ClusterState, name: &str, config: &str) -> boo
     let turn = state.nodes.turns.get(name);
     turn.filter(|turn| turn.is_finished_update())
         .and_then(|turn| state.operations.get(&turn.operation))
-        .is_some_and(|rollout| config_of(rollout) == config && !rollout.step_began(REJECTED))
+        .is_some_and(|rollout| {
+            config_of(rollout, state, name) == config && !rollout.step_began(REJECTED)
+        })
 }
 
-pub(super) fn config_of(rollout: &Operation) -> &str {
-    rollout.params.get(CONFIG).map_or("", String::as_str)
+/// The id of the configuration that a rollout has for a node.
+pub(super) fn config_of<'a>(rollout: &'a Operation, state: &ClusterState, name: &str) -> &'a str {
+    let params = &rollout.params;
+    let own = state
+        .pool_of(name)
+        .and_then(|pool| params.get(&format!("{CONFIG}/{pool}")));
+    own.or_else(|| params.get(CONFIG))
+        .map_or("", String::as_str)
 }
 
-/// The configuration of the last rollout, if that was aborted.
-pub(super) fn aborted(state: &ClusterState) -> Option<&str> {
+/// The last rollout, if it was aborted.
+fn aborted(state: &ClusterState) -> Option<&Operation> {
     let (_, last) = state.operation_of(KIND, "")?;
-    last.step_began(ABORTED).then(|| config_of(last))
+    last.step_began(ABORTED).then_some(last)
 }
 
-fn begin(config: &str) -> Command {
+/// Whether the last rollout would have updated the node to `config`, and was aborted.
+pub(super) fn was_aborted(state: &ClusterState, name: &str, config: &str) -> bool {
+    aborted(state).is_some_and(|rollout| config_of(rollout, state, name) == config)
+}
+
+fn begin(params: BTreeMap<String, String>) -> Command {
     Command::BeginOperation {
         kind: KIND,
         host_name: String::new(),
-        params: [(CONFIG.to_owned(), config.to_owned())].into(),
+        params,
     }
 }
 
 /// The command that begins an aborted rollout again, which the leader never does by itself.
 pub fn retry_node_rollout(state: &ClusterState) -> Option<Command> {
-    aborted(state).map(begin)
+    aborted(state).map(|rollout| begin(rollout.params.clone()))
 }
 
 /// Begins a rollout, or ends one of an earlier configuration. That includes a paused one, so that a corrected spec takes effect.
 pub(super) fn follow_spec(cx: &ClusterCx<'_>) -> Step {
-    let Some(config) = cx.nodes.config.as_ref().map(|config| config.id.as_str()) else {
+    let Some(base) = &cx.nodes.configs.base else {
         return Step::Passed;
     };
+    let is_outdated = |rollout: &Operation| {
+        cx.state.nodes.records.keys().any(|name| {
+            wanted(cx, name).is_some_and(|config| config != config_of(rollout, cx.state, name))
+        })
+    };
     let command = match cx.state.running(KIND) {
-        Some((id, running)) if config_of(running) != config => record(
+        Some((id, running)) if is_outdated(running) => record(
             id,
             "superseded",
             StepState::Failed,
@@ -100,11 +131,15 @@ pub(super) fn follow_spec(cx: &ClusterCx<'_>) -> Step {
             StepState::Failed,
             "by a new attempt".to_owned(),
         ),
-        None if is_needed(cx, config)
-            && aborted(cx.state) != Some(config)
+        None if is_needed(cx, false)
             && conflicts::blocker(cx.state, Wanted::Operation(KIND), None).is_none() =>
         {
-            begin(config)
+            let pools = cx.nodes.configs.pools.iter();
+            let params = pools
+                .filter(|(_, config)| config.id != base.id)
+                .map(|(pool, config)| (format!("{CONFIG}/{pool}"), config.id.clone()))
+                .chain([(CONFIG.to_owned(), base.id.clone())]);
+            begin(params.collect())
         }
         _ => return Step::Passed,
     };
@@ -115,16 +150,17 @@ pub(super) fn follow_spec(cx: &ClusterCx<'_>) -> Step {
 }
 
 fn turns(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
-    let Some(((id, _), config)) = run.record.zip(cx.nodes.config.as_ref()) else {
+    let Some((id, rollout)) = run.record.filter(|_| cx.nodes.configs.base.is_some()) else {
         return Step::Wait(
             "the leader does not have the node bundle yet".to_owned(),
             None,
         );
     };
     let current = cx.state.turns_in(id).filter(|(_, turn)| !turn.finished);
-    let steps = current.map(|(name, turn)| proceed(cx, &config.id, name, turn));
-    node_rejection::pause(cx, id, &config.id)
-        .then(|| node_turns::any(steps.chain([begin_next(cx, id, &config.id)])))
+    let steps =
+        current.map(|(name, turn)| proceed(cx, config_of(rollout, cx.state, name), name, turn));
+    node_rejection::pause(cx, id, rollout)
+        .then(|| node_turns::any(steps.chain([begin_next(cx, id)])))
 }
 
 fn proceed(cx: &ClusterCx<'_>, config: &str, name: &str, turn: &NodeTurn) -> Step {
@@ -135,6 +171,12 @@ fn proceed(cx: &ClusterCx<'_>, config: &str, name: &str, turn: &NodeTurn) -> Ste
     // A node that falls silent after its start keeps its turn, because the update may be the cause.
     if !takes_part(cx, name) || (report.is_none() && !turn.started) {
         return node_turns::finish(turn.operation, name);
+    }
+    if wanted(cx, name).is_none() {
+        return Step::Wait(
+            format!("the leader does not have the node bundle of {name} yet"),
+            None,
+        );
     }
     if !turn.started {
         return node_turns::drained(cx, name, turn)
@@ -190,23 +232,27 @@ fn has_failed(cx: &ClusterCx<'_>, id: u64, config: &str, name: &str) -> bool {
     }
 }
 
-fn begin_next(cx: &ClusterCx<'_>, id: u64, config: &str) -> Step {
-    let nodes = reporting(cx);
-    // A node that has rejected this configuration goes first, so that no other is drained in vain. An unhealthy one is next, because
-    // this configuration may be its fix.
-    let next = nodes
-        .iter()
-        .filter(|(name, report)| {
-            report.config_id != config && node_turns::turn_of(cx, id, name).is_none()
-        })
-        .min_by_key(|(_, report)| {
+/// Whether the node agent is from a release that would ignore a part of `config`, and still report its id.
+fn would_ignore(report: &NodeReport, config: &NodeConfig) -> bool {
+    report.imported_id.is_none() && (config.containerd.is_some() || !config.kubelet_args.is_empty())
+}
+
+fn begin_next(cx: &ClusterCx<'_>, id: u64) -> Step {
+    // A node that has rejected its configuration goes first, so that no other is drained in vain. An unhealthy one is next, because
+    // that configuration may be its fix. The others follow pool by pool.
+    let next = outdated(cx)
+        .into_iter()
+        .filter(|(name, ..)| node_turns::turn_of(cx, id, name).is_none())
+        .min_by_key(|(name, report, config)| {
             (
-                report.fetched_id != config,
-                report.rejected_id != config,
+                would_ignore(report, config),
+                report.fetched_id != config.id,
+                report.rejected_id != config.id,
                 report.healthy,
+                cx.state.pool_of(name),
             )
         });
-    let Some((name, report)) = next else {
+    let Some((name, report, config)) = next else {
         let unheard = cx
             .state
             .nodes
@@ -215,32 +261,41 @@ fn begin_next(cx: &ClusterCx<'_>, id: u64, config: &str) -> Step {
             .find(|name| awaits_first_report(cx, name));
         return Step::wait_for(unheard.map(|name| node_turns::silent(name)));
     };
-    if report.fetched_id != config {
+    if would_ignore(report, config) {
+        return Step::Wait(
+            format!(
+                "the node agent of {name} is too old for its new settings; upgrade khactl there"
+            ),
+            None,
+        );
+    }
+    if report.fetched_id != config.id {
         return Step::Wait(format!("{name} is fetching the node bundle"), None);
     }
     // A node that fails after its turn counts too, so that a bad configuration does not spread.
     let names = cx.state.nodes.records.keys().map(String::as_str);
-    let failed = names.filter(|other| takes_part(cx, other) && has_failed(cx, id, config, other));
+    let failed =
+        names.filter(|other| takes_part(cx, other) && has_failed(cx, id, &config.id, other));
     let current = cx
         .state
         .turns_in(id)
         .filter(|(_, turn)| !turn.finished)
         .map(|(other, _)| other);
-    let limit = node_turns::max_unavailable(cx);
-    let last = current.chain(failed).nth(usize::from(limit) - 1);
+    let unavailable: Vec<_> = current.chain(failed).collect();
+    let limit = node_turns::max_unavailable(cx, name, &unavailable);
+    let last = unavailable.get(usize::from(limit) - 1);
     Step::wait_for(last.map(|other| format!("{name} is updated when {other} is healthy")))
         .then(|| node_turns::begin(id, name, limit))
 }
 
 pub(super) fn problem(cx: &ClusterCx<'_>) -> Option<Problem> {
-    let config = cx.nodes.config.as_ref()?.id.as_str();
-    aborted_problem(cx, config).or_else(|| reverted_problem(cx, config))
+    aborted_problem(cx).or_else(|| reverted_problem(cx))
 }
 
-fn reverted_problem(cx: &ClusterCx<'_>, config: &str) -> Option<Problem> {
-    let (name, _) = reporting(cx)
+fn reverted_problem(cx: &ClusterCx<'_>) -> Option<Problem> {
+    let (name, ..) = outdated(cx)
         .into_iter()
-        .find(|(name, report)| report.config_id != config && was_updated(cx.state, name, config))?;
+        .find(|(name, _, config)| was_updated(cx.state, name, &config.id))?;
     Some(Problem {
         code: codes::NODE_ROLLOUT_REVERTED.to_owned(),
         host: name.to_owned(),
@@ -254,8 +309,8 @@ fn reverted_problem(cx: &ClusterCx<'_>, config: &str) -> Option<Problem> {
     })
 }
 
-fn aborted_problem(cx: &ClusterCx<'_>, config: &str) -> Option<Problem> {
-    (aborted(cx.state) == Some(config) && is_needed(cx, config)).then(|| Problem {
+fn aborted_problem(cx: &ClusterCx<'_>) -> Option<Problem> {
+    (aborted(cx.state).is_some() && is_needed(cx, true)).then(|| Problem {
         code: codes::NODE_ROLLOUT_ABORTED.to_owned(),
         host: String::new(),
         subject: String::new(),

@@ -14,11 +14,15 @@ use crate::cluster::step::Step;
 use crate::effect::Effect;
 use crate::nodes::has_kubelet;
 
-pub(super) fn max_unavailable(cx: &ClusterCx<'_>) -> u16 {
-    cx.spec
-        .nodes
-        .as_ref()
-        .map_or(1, |nodes| nodes.max_unavailable)
+/// How many hosts may be unavailable together with `name` and `others`: the lowest limit of their pools.
+pub(super) fn max_unavailable(cx: &ClusterCx<'_>, name: &str, others: &[&str]) -> u16 {
+    let limit = |host: &str| {
+        let nodes = cx.spec.nodes.as_ref();
+        nodes.map_or(1, |nodes| nodes.max_unavailable_for(cx.state.pool_of(host)))
+    };
+    others
+        .iter()
+        .fold(limit(name), |lowest, other| lowest.min(limit(other)))
 }
 
 /// Whether a node may only have yet to find this leader.

@@ -258,7 +258,7 @@ fn the_addons_wait_for_the_images_of_the_nodes_that_can_import_them() {
             &cluster.spec,
             &cluster.state,
             &cluster.nodes.facts,
-            "second",
+            &cluster.nodes.facts.configs,
             60_000,
         )
     };
@@ -313,7 +313,7 @@ fn older_node_agents_hold_the_addons_until_their_rollout_ends() {
             &cluster.spec,
             &cluster.state,
             facts,
-            "second",
+            &facts.configs,
             cluster.now_ms,
         )
         .is_some()

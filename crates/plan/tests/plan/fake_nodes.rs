@@ -47,7 +47,7 @@ impl FakeNodes {
     }
 
     pub(crate) fn configure(&mut self, id: &str) {
-        self.facts.config = Some(NodeConfig {
+        self.facts.configs.base = Some(NodeConfig {
             id: id.to_owned(),
             ..NodeConfig::default()
         });
@@ -109,12 +109,11 @@ impl FakeCluster {
     pub(crate) fn nodes_act(&mut self) {
         let mut turns = self.state.nodes.turns.clone();
         turns.retain(|name, _| self.state.node_turn(name).is_some());
-        let limit = self
-            .spec
-            .nodes
-            .as_ref()
-            .map_or(1, |nodes| nodes.max_unavailable);
-        assert!(turns.len() <= usize::from(limit), "{turns:?}");
+        for name in turns.keys() {
+            let (nodes, pool) = (self.spec.nodes.as_ref(), self.state.pool_of(name));
+            let limit = nodes.map_or(1, |nodes| nodes.max_unavailable_for(pool));
+            assert!(turns.len() <= usize::from(limit), "{turns:?}");
+        }
         for (name, turn) in turns {
             assert!(turn.drained || !turn.started, "{name} starts with its Pods");
             let operation = turn.operation;
@@ -129,7 +128,7 @@ impl FakeCluster {
                     if self.wall_ms() - turn.since_ms < 15_000 {
                         self.wall_s += 15;
                     }
-                    let id = self.nodes.facts.config.clone().unwrap().id;
+                    let id = self.wanted_id(&name).unwrap();
                     if id == REJECTED && self.nodes.intolerant.contains(&name) {
                         self.nodes.rejecting.insert(name);
                     } else {
@@ -142,6 +141,10 @@ impl FakeCluster {
             }
         }
         self.report_nodes();
+    }
+
+    pub(crate) fn wanted_id(&self, name: &str) -> Option<String> {
+        Some(self.nodes.facts.configs.of(&self.state, name)?.id.clone())
     }
 
     fn is_silent(&self, name: &str) -> bool {
@@ -190,7 +193,7 @@ impl FakeCluster {
                 reboot_required: self.nodes.reboot_required.contains(&name),
                 can_reboot: true,
                 config_id,
-                fetched_id: self.nodes.facts.config.clone().unwrap().id,
+                fetched_id: self.wanted_id(&name).unwrap_or_default(),
                 healthy,
                 ..NodeReport::default()
             };

@@ -93,7 +93,12 @@ pub(crate) async fn plan(
             vec!["the add-ons cannot be checked, because the API does not answer".to_owned()]
         }));
     }
-    super::nodes::extend(&member.cluster.state(), &request.node_bundle, &mut plan).await?;
+    Box::pin(super::nodes::extend(
+        &member.cluster.state(),
+        request,
+        &mut plan,
+    ))
+    .await?;
     Ok(plan)
 }
 

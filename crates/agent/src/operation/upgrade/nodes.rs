@@ -1,14 +1,17 @@
 //! The nodes' part of an upgrade: their bundle enters the spec when the control plane's upgrade concludes, and a node rollout follows.
 
+use khactl_host::bundle::host_arch;
 use khactl_model::command::OperationKind::{NodeRollout, Upgrade};
+use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, OperationState, Release, TurnCommand};
 use khactl_model::upgrade_plan::{PlannedStep, UpgradePlan};
 use khactl_plan::nodes::has_kubelet;
 use khactl_plan::operation::retry_node_rollout;
+use khactl_proto::v1;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{CONTEXT, checks};
+use super::{CONTEXT, checks, pools};
 use crate::bundle;
 use crate::error::AgentError;
 use crate::operation::follow::Follower;
@@ -24,67 +27,108 @@ fn present(state: &ClusterState) -> Option<String> {
     Some(state.readable_spec()?.nodes.as_ref()?.bundle.clone())
 }
 
-/// The requested node bundle, or else one of the new version: the one chosen earlier, the present one, or one beside the new bundle.
-async fn choose(
-    state: &ClusterState,
-    requested: &str,
-    to: &Release,
-) -> Result<Option<String>, AgentError> {
-    let Some(present) = present(state) else {
-        return Ok(None);
+/// The fields of the spec that name node bundles, each with its directory.
+fn bundle_fields(state: &ClusterState) -> Vec<(String, String)> {
+    let Some(nodes) = state.readable_spec().and_then(|spec| spec.nodes.clone()) else {
+        return Vec::new();
     };
-    if !requested.is_empty() {
-        return checks::normalized(requested).map(Some);
-    }
-    let mut candidates = Vec::new();
+    let pools = nodes.pool_bundles().map(|(pool, directory)| {
+        (
+            format!("spec.nodes.pools.{pool}.bundle"),
+            directory.to_owned(),
+        )
+    });
+    let shared = ("spec.nodes.bundle".to_owned(), nodes.bundle.clone());
+    std::iter::once(shared).chain(pools).collect()
+}
+
+/// The directories beside the new bundle, by name.
+pub(super) async fn beside(to: &Release) -> Vec<String> {
+    let mut found = Vec::new();
     if let Some(parent) = Path::new(&to.bundle).parent()
         && let Ok(mut entries) = tokio::fs::read_dir(parent).await
     {
         while let Ok(Some(entry)) = entries.next_entry().await {
             if !entry.file_name().to_string_lossy().starts_with('.') {
-                candidates.push(entry.path().display().to_string());
+                found.push(entry.path().display().to_string());
             }
         }
     }
-    candidates.sort_unstable();
+    found.sort_unstable();
+    found
+}
+
+/// The first directory that has a node bundle of the new version, for `arch` if that is known.
+pub(super) async fn first_fitting(
+    candidates: Vec<String>,
+    to: &Release,
+    arch: Option<&str>,
+) -> Option<String> {
+    for directory in candidates {
+        if let Some((_, manifest)) = bundle::nodes::digest(&directory).await
+            && manifest.kubernetes == to.kubernetes
+            && arch.is_none_or(|arch| arch == manifest.arch)
+        {
+            return Some(directory);
+        }
+    }
+    None
+}
+
+/// The requested node bundle, or else one of the new version: the one chosen earlier, the present one, or one beside the new bundle
+/// that is not meant for a pool.
+async fn choose(
+    state: &ClusterState,
+    request: &v1::UpgradeRequest,
+    to: &Release,
+) -> Result<Option<String>, AgentError> {
+    let Some(present) = present(state) else {
+        return Ok(None);
+    };
+    if !request.node_bundle.is_empty() {
+        return checks::normalized(&request.node_bundle).map(Some);
+    }
+    let mut candidates = beside(to).await;
+    candidates.retain(|found| {
+        let mut of_pools = request.pool_bundles.values();
+        !of_pools.any(|own| Path::new(own) == Path::new(found))
+    });
     candidates.insert(0, present);
     if let Some(earlier) = &state.nodes.next_bundle {
         candidates.insert(0, earlier.clone());
     }
-    for directory in candidates {
-        if bundle::nodes::digest(&directory)
-            .await
-            .is_some_and(|(_, manifest)| manifest.kubernetes == to.kubernetes)
-        {
-            return Ok(Some(directory));
-        }
-    }
-    Ok(None)
+    Ok(first_fitting(candidates, to, Some(host_arch())).await)
 }
 
 /// Adds the nodes' step to a plan, or says why there is none.
 pub(super) async fn extend(
     state: &ClusterState,
-    requested: &str,
+    request: &v1::UpgradeRequest,
     plan: &mut UpgradePlan,
 ) -> Result<(), AgentError> {
+    let requested = &request.node_bundle;
     let Some(present) = present(state) else {
         plan.blockers.extend(
             (!requested.is_empty())
                 .then(|| "`--node-bundle` needs a cluster with spec.nodes".to_owned()),
         );
-        return Ok(());
+        return pools::extend(state, request, plan).await;
     };
-    match choose(state, requested, &plan.to).await? {
+    let scope = if bundle_fields(state).len() > 1 {
+        " that uses spec.nodes.bundle"
+    } else {
+        ""
+    };
+    match choose(state, request, &plan.to).await? {
         Some(directory) if directory == present => {}
         Some(directory) if plan.from.bundle == plan.to.bundle => {
             let list = if requested.is_empty() { &mut plan.warnings } else { &mut plan.blockers };
             list.push(format!("to upgrade only the nodes, set spec.nodes.bundle to {directory} with `khactl config apply`"));
         }
-        Some(directory) => match bundle::nodes::check(&directory, &plan.to.kubernetes).await {
+        Some(directory) => match bundle::nodes::check(&directory, &plan.to.kubernetes, Some(host_arch())).await {
             Ok(manifest) => plan.steps.push(PlannedStep {
                 name: "nodes".to_owned(),
-                text: format!("drain each node, and move it to the kubelet {} from {directory}", manifest.kubernetes),
+                text: format!("drain each node{scope}, and move it to the kubelet {} from {directory}", manifest.kubernetes),
                 reversible: false,
             }),
             Err(error) => plan.blockers.push(format!("{}; {}", error.cause, error.advice)),
@@ -94,25 +138,26 @@ pub(super) async fn extend(
             plan.to.kubernetes
         )),
     }
-    Ok(())
+    pools::extend(state, request, plan).await
 }
 
-/// Records the node bundle of the upgrade, which the other members then fetch.
+/// Records the node bundles of the upgrade, which the other members then fetch.
 pub(super) async fn record(
     cluster: &Cluster,
     actor: &str,
-    requested: &str,
+    request: &v1::UpgradeRequest,
     to: &Release,
 ) -> Result<(), AgentError> {
+    Box::pin(pools::record(cluster, actor, request, to)).await?;
     let state = cluster.state();
-    let directory = choose(&state, requested, to)
+    let directory = choose(&state, request, to)
         .await?
         .filter(|chosen| Some(chosen) != present(&state).as_ref());
     if directory == state.nodes.next_bundle {
         return Ok(());
     }
     if let Some(directory) = &directory {
-        bundle::nodes::check(directory, &to.kubernetes).await?;
+        bundle::nodes::check(directory, &to.kubernetes, Some(host_arch())).await?;
     }
     let proposed = cluster
         .propose(actor, TurnCommand::SetNextBundle { directory }.into())
@@ -129,16 +174,26 @@ pub(super) async fn follow(
     progress: &Progress<'_>,
 ) -> Result<String, AgentError> {
     let state = member.cluster.state();
-    let Some(bundle) = present(&state).filter(|bundle| Some(bundle) != present(before).as_ref())
-    else {
+    let (mut changed, earlier) = (bundle_fields(&state), bundle_fields(before));
+    changed.retain(|field| !earlier.contains(field));
+    if changed.is_empty() {
         return Ok("upgrade the nodes".to_owned());
+    }
+    let is_changed = |spec: &ValidSpec, name: &str| {
+        let own = spec
+            .nodes
+            .as_ref()
+            .map(|nodes| nodes.bundle_for(state.pool_of(name)));
+        changed
+            .iter()
+            .any(|(_, directory)| own == Some(directory.as_str()))
     };
     let has_nodes = state.readable_spec().is_some_and(|spec| {
         state
             .nodes
             .records
             .keys()
-            .any(|name| has_kubelet(&spec, &state, name))
+            .any(|name| has_kubelet(&spec, &state, name) && is_changed(&spec, name))
     });
     if has_nodes {
         let upgrade = state.operation_of(Upgrade, "").map_or(0, |(id, _)| id);
@@ -166,7 +221,10 @@ pub(super) async fn follow(
                 .await;
         }
     }
-    Ok(format!("spec.nodes.bundle to {bundle}"))
+    let each = changed
+        .iter()
+        .map(|(field, directory)| format!("{field} to {directory}"));
+    Ok(each.collect::<Vec<_>>().join(", "))
 }
 
 /// Follows an unfinished node rollout, after beginning it again if it was aborted. False if there is none.

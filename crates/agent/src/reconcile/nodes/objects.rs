@@ -5,6 +5,7 @@ use khactl_kube::{Api, ApiError, removed_nodes};
 use khactl_model::nodes::NodeObject;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, RecordCommand};
+use khactl_plan::monitoring::nodes::NETWORK_DOWN_TAINT;
 use khactl_plan::nodes::{
     deletes_object, has_kubelet, labels, members_run_kubelets, needs_fresh_objects,
     pod_range_changes, taints,
@@ -16,6 +17,7 @@ use super::{POLL_INTERVAL, propose};
 use crate::pki::api_client::api;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
+use crate::status::nodes::view;
 use crate::time;
 
 /// The objects count as unknown once the API has not answered for this long.
@@ -95,7 +97,14 @@ fn marks_of_all_revisions(state: &ClusterState) -> Vec<String> {
         .specs
         .iter()
         .filter_map(|stored| ClusterSpec::parse_stored(&stored.yaml).ok());
-    specs.flat_map(|spec| marks(&spec, true).ids()).collect()
+    let mut ids = vec![NETWORK_DOWN_TAINT.to_owned()];
+    for spec in specs {
+        let pools = spec.pool_names().map(Some).chain([None]);
+        for own in pools.filter_map(|pool| spec.for_pool(pool)) {
+            ids.extend(marks(&own, true).ids());
+        }
+    }
+    ids
 }
 
 /// Keeps the kubelets of removed hosts out. Returns the removed hosts that need not wait for that any longer.
@@ -176,13 +185,20 @@ async fn update_objects(
     barred: &BTreeSet<String>,
 ) -> bool {
     let mut complete = true;
+    let network_down = view(spec, &member.cluster.state(), &member.nodes.borrow()).network_down();
     for node in nodes {
         let (state, name) = (member.cluster.state(), node.name());
         let outcome: Result<(), ApiError> =
             if barred.contains(name) && deletes_object(&state, name, node.key_pin()) {
                 node.delete(api).await
-            } else if has_kubelet(spec, &state, name) {
-                let wanted = marks(spec, state.hosts.contains_key(name));
+            } else if has_kubelet(spec, &state, name)
+                // A node whose pool the spec lacks keeps its labels and taints.
+                && let Some(own) = spec.for_pool(state.pool_of(name))
+            {
+                let mut wanted = marks(&own, state.hosts.contains_key(name));
+                if network_down.contains(name) {
+                    wanted.taints.push(NETWORK_DOWN_TAINT.to_owned());
+                }
                 let record = &state.nodes.records[name];
                 let marked = node.mark(api, &record.key_pin, &wanted, removable).await;
                 if spec

@@ -3,11 +3,11 @@
 use khactl_errors::codes;
 use khactl_kube::managed_node::ManagedNode;
 use khactl_kube::node;
-use khactl_model::nodes::NodeConfig;
+use khactl_model::command::Command;
 use khactl_model::spec::ClusterSpec;
-use khactl_model::state::{ClusterState, RecordCommand, Role};
+use khactl_model::state::{ClusterState, PoolCommand, RecordCommand, Role};
 use khactl_pki::{JoinToken, node_agent_profile};
-use khactl_plan::nodes::{Assignment, Common, address_fault, config};
+use khactl_plan::nodes::{Assignment, Common, address_fault};
 use khactl_proto::v1;
 use std::net::IpAddr;
 
@@ -15,6 +15,7 @@ use crate::bundle;
 use crate::config::is_dns_label;
 use crate::error::AgentError;
 use crate::nodes;
+use crate::operation::pools;
 use crate::pki::api_client::api;
 use crate::pki::issue;
 use crate::state::member::Member;
@@ -51,7 +52,10 @@ pub(super) async fn admit(
     let is_new = state
         .check_node_admission(&token.id, name, address, &key_pin, time::wall_ms())
         .map_err(|r| AgentError::refused(CONTEXT, r))?;
-    let settings = node_config(spec, &request.arch).await?;
+    let pool = state
+        .pool_after_join(&token.id, name, &key_pin)
+        .map_err(|r| AgentError::refused(CONTEXT, r))?;
+    check_bundle(spec, pool, &request.arch).await?;
     if token.host_name.is_none()
         && !state.nodes.records.contains_key(name)
         && !state.nodes.removed.contains(name)
@@ -65,15 +69,8 @@ pub(super) async fn admit(
     let mut certificate_pem = String::new();
     if !request.dry_run {
         if is_new {
-            let command = RecordCommand::Admit {
-                token_id: token.id.clone(),
-                name: name.clone(),
-                address,
-                key_pin,
-            };
-            let admitted = cluster
-                .propose(&format!("node:{name}"), command.into())
-                .await;
+            let command = admission(request, address, key_pin, pool.is_some());
+            let admitted = cluster.propose(&format!("node:{name}"), command).await;
             admitted.map_err(|error| error.with_context(CONTEXT))?;
             // The node's next call may come to this member.
             cluster.barrier().await?;
@@ -81,13 +78,40 @@ pub(super) async fn admit(
         certificate_pem =
             issue::sign_for_node(cluster, &node_agent_profile(name), &request.csr_pem)?;
     }
+    let configs = bundle::nodes::Found::of(spec).await.configs(spec);
     let state = cluster.state();
-    let common = Common::new(spec, &state, Some(settings));
-    let desired_json = nodes::json(&common.desired(&Assignment::new(spec, &state, name, address)));
+    let common = Common::new(spec, &state, configs);
+    let own = Assignment::new(spec, &state, name, address).in_pool(pool);
+    let desired_json = nodes::json(&common.desired(&own));
     Ok(v1::NodeIdentity {
         certificate_pem,
         desired_json,
     })
+}
+
+fn admission(
+    request: &v1::EnrolNodeRequest,
+    address: IpAddr,
+    key_pin: String,
+    has_pool: bool,
+) -> Command {
+    let (token_id, name) = (request.token_id.clone(), request.name.clone());
+    if has_pool {
+        Command::from(PoolCommand::Admit {
+            token_id,
+            name,
+            address,
+            key_pin,
+            arch: request.arch.clone(),
+        })
+    } else {
+        Command::from(RecordCommand::Admit {
+            token_id,
+            name,
+            address,
+            key_pin,
+        })
+    }
 }
 
 fn validate(
@@ -118,29 +142,26 @@ fn validate(
     address_fault(spec, state, address).map_or(Ok(address), |fault| Err(invalid(fault)))
 }
 
-async fn node_config(spec: &ClusterSpec, arch: &str) -> Result<NodeConfig, AgentError> {
-    let directory = &spec
-        .nodes
-        .as_ref()
-        .ok_or_else(|| nodes::disabled(CONTEXT))?
-        .bundle;
-    let Some((digest, manifest)) = bundle::nodes::digest(directory).await else {
-        return Err(nodes::unavailable(
-            CONTEXT,
-            &format!("the node bundle {directory} is not on this member yet"),
-        ));
-    };
+/// Refuses a node that cannot run the bundle of its pool.
+async fn check_bundle(
+    spec: &ClusterSpec,
+    pool: Option<&str>,
+    arch: &str,
+) -> Result<(), AgentError> {
+    let directory = pools::require(CONTEXT, spec, pool)?.bundle_for(pool);
+    let manifest = bundle::nodes::require(CONTEXT, directory).await?;
     if manifest.arch == arch {
-        return Ok(config(spec, &digest, &manifest.kubernetes));
+        return Ok(());
     }
+    let owner = pool.map_or_else(String::new, |pool| format!(" of pool {pool}"));
     Err(AgentError::new(
         codes::BUNDLE_WRONG_ARCHITECTURE,
         CONTEXT,
         format!(
-            "the node bundle is for {}, but the node is {arch}",
+            "the node bundle{owner} is for {}, but the node is {arch}",
             manifest.arch
         ),
-        "use a machine of the bundle's architecture",
+        "use a token of a pool whose bundle is for the node's architecture (docs/pools.md)",
     ))
 }
 

@@ -29,6 +29,19 @@ impl NodeTurn {
     }
 }
 
+impl super::Nodes {
+    /// Lets a node that has been updated have another turn.
+    pub(super) fn forget_update(&mut self, name: &str) {
+        if self
+            .turns
+            .get(name)
+            .is_some_and(NodeTurn::is_finished_update)
+        {
+            self.turns.remove(name);
+        }
+    }
+}
+
 /// Each of these is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -206,15 +219,9 @@ impl ClusterState {
                 self.require_host_or_node(name)?;
                 if *active {
                     self.nodes.maintenance.entry(name.clone()).or_insert(at_ms);
-                } else if self.nodes.maintenance.remove(name).is_some()
-                    && self
-                        .nodes
-                        .turns
-                        .get(name)
-                        .is_some_and(NodeTurn::is_finished_update)
-                {
+                } else if self.nodes.maintenance.remove(name).is_some() {
                     // The maintenance may have interrupted or undone the update, so the node may need another.
-                    self.nodes.turns.remove(name);
+                    self.nodes.forget_update(name);
                 }
             }
             TurnCommand::SetNextBundle { directory } => {

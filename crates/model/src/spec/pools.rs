@@ -1,0 +1,257 @@
+//! `spec.nodes.pools`: settings that differ between groups of nodes.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use super::fields::{Fields, Reader};
+use super::pod_settings::{label_key, label_value};
+use super::problem::Code;
+use super::{
+    ClusterSpec, ContainerdSpec, ExtraArgs, KubeletSpec, NodesSpec, addons, containerd,
+    kubelet_args, nodes, scalars,
+};
+
+/// The label with a Node's pool. The API server does not let a kubelet set a label with this prefix.
+pub const POOL_LABEL: &str = "node-restriction.kubernetes.io/khactl-pool";
+const POOLS_MAX: usize = 64;
+
+/// `spec.nodes.pools.NAME`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
+pub struct PoolSpec {
+    /// The directory of the pool's node bundle, which may be for another CPU architecture.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bundle: Option<String>,
+    /// The most nodes that are drained at the same time while one of this pool is, from 1 to 1000.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 1000)))]
+    pub max_unavailable: Option<u16>,
+    /// Added to `spec.nodes.labels`. A label replaces one with the same key.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Added to `spec.nodes.taints`. A taint replaces one with the same key and effect.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub taints: Vec<String>,
+    /// Settings for the pool's kubelets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubelet: Option<PoolKubeletSpec>,
+    /// Overrides fields of `spec.nodes.containerd`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub containerd: Option<ContainerdSpec>,
+}
+
+/// `spec.nodes.pools.NAME.kubelet`
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
+pub struct PoolKubeletSpec {
+    /// Fields of a `KubeletConfiguration`, merged over `spec.addons.kubelet.config`. A null removes a field.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub config: Map<String, Value>,
+    /// Added to `spec.nodes.kubelet.extraArgs`. A flag replaces one with the same name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(with = "BTreeMap<String, String>", extend("additionalProperties" = super::schema::flag_values())))]
+    pub extra_args: ExtraArgs,
+}
+
+impl NodesSpec {
+    /// The pools that have a bundle of their own, each with its directory.
+    pub fn pool_bundles(&self) -> impl Iterator<Item = (&str, &str)> {
+        let pools = self.pools.iter();
+        pools.filter_map(|(name, pool)| Some((name.as_str(), pool.bundle.as_deref()?)))
+    }
+
+    /// The directories of all node bundles, `bundle` first. One may be repeated.
+    pub fn bundles(&self) -> impl Iterator<Item = &str> {
+        let own = self.pool_bundles().map(|(_, directory)| directory);
+        std::iter::once(self.bundle.as_str()).chain(own)
+    }
+
+    /// The directory of the bundle for a pool's nodes, or for those without a pool.
+    pub fn bundle_for(&self, pool: Option<&str>) -> &str {
+        pool.and_then(|name| self.pools.get(name)?.bundle.as_deref())
+            .unwrap_or(&self.bundle)
+    }
+
+    pub fn max_unavailable_for(&self, pool: Option<&str>) -> u16 {
+        pool.and_then(|name| self.pools.get(name)?.max_unavailable)
+            .unwrap_or(self.max_unavailable)
+    }
+}
+
+impl ClusterSpec {
+    pub fn pool_names(&self) -> impl Iterator<Item = &str> {
+        let pools = self.nodes.iter().flat_map(|nodes| nodes.pools.keys());
+        pools.map(String::as_str)
+    }
+
+    /// The spec that applies to a pool's nodes, or to those without a pool: the pool's settings are in the places of those for
+    /// all nodes. `None` if there is no such pool.
+    pub fn for_pool(&self, name: Option<&str>) -> Option<Cow<'_, Self>> {
+        let Some(name) = name else {
+            return Some(Cow::Borrowed(self));
+        };
+        let mut spec = self.clone();
+        let nodes = spec.nodes.as_mut()?;
+        let pool = std::mem::take(&mut nodes.pools).remove(name)?;
+        if let Some(bundle) = pool.bundle {
+            nodes.bundle = bundle;
+        }
+        nodes.max_unavailable = pool.max_unavailable.unwrap_or(nodes.max_unavailable);
+        nodes.labels.extend(pool.labels);
+        nodes.labels.insert(POOL_LABEL.to_owned(), name.to_owned());
+        // Of two taints with the same key and effect, a Node gets the first.
+        nodes.taints.splice(..0, pool.taints);
+        nodes.containerd = match (nodes.containerd.take(), pool.containerd) {
+            (Some(shared), Some(own)) => Some(shared.overridden_by(&own)),
+            (shared, own) => own.or(shared),
+        };
+        let PoolKubeletSpec { config, extra_args } = pool.kubelet.unwrap_or_default();
+        for flag in extra_args.keys() {
+            let shared = &mut nodes.kubelet.get_or_insert_default().extra_args;
+            shared.set(flag, extra_args.all(flag).to_vec());
+        }
+        if !config.is_empty() {
+            let empty = KubeletSpec { config: Map::new() };
+            merge(&mut spec.addons.kubelet.get_or_insert(empty).config, config);
+        }
+        Some(Cow::Owned(spec))
+    }
+}
+
+/// Merges mappings, and replaces every other value. A null stays, because it also removes a default on the node.
+fn merge(shared: &mut Map<String, Value>, own: Map<String, Value>) {
+    for (key, value) in own {
+        match (shared.entry(key).or_insert(Value::Null), value) {
+            (Value::Object(inner), Value::Object(changes)) => merge(inner, changes),
+            (present, value) => *present = value,
+        }
+    }
+}
+
+pub(super) fn read(r: &mut Reader, section: &Fields<'_>) -> BTreeMap<String, PoolSpec> {
+    let known = [
+        "bundle",
+        "maxUnavailable",
+        "labels",
+        "taints",
+        "kubelet",
+        "containerd",
+    ];
+    let (path, mut pools) = (section.path("pools"), BTreeMap::new());
+    for (name, fields) in r.named_sections(section, "pools", &known) {
+        if !scalars::is_dns_label(&name) {
+            r.problem(
+                &format!("{path}.{name}"),
+                Code::Malformed,
+                "the pool's name is not a DNS label",
+                "Use 1 to 63 lower-case letters, digits and dashes, with a letter or a digit at both ends, for example gpu.",
+            );
+        }
+        pools.insert(name, pool(r, &fields));
+    }
+    if pools.len() > POOLS_MAX {
+        let message = format!("there are {} pools", pools.len());
+        let advice = format!("Write at most {POOLS_MAX}.");
+        r.problem(&path, Code::OutOfRange, message, advice);
+    }
+    pools
+}
+
+fn pool(r: &mut Reader, fields: &Fields<'_>) -> PoolSpec {
+    let section = r.section(fields, "kubelet", &["config", "extraArgs"]);
+    let kubelet = PoolKubeletSpec {
+        config: addons::config(r, &section),
+        extra_args: kubelet_args::arguments(r, &section),
+    };
+    let count = scalars::number("a node count", 1_u16..=1_000);
+    PoolSpec {
+        bundle: r.optional(fields, "bundle", scalars::absolute_path),
+        max_unavailable: r.optional(fields, "maxUnavailable", count),
+        labels: r.map(fields, "labels", label_key, label_value),
+        taints: r.list(fields, "taints", nodes::taint).unwrap_or_default(),
+        kubelet: (kubelet != PoolKubeletSpec::default()).then_some(kubelet),
+        containerd: containerd::read(r, fields),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::spec::{SpecProblems, ValidSpec};
+
+    fn parse(nodes: &str) -> Result<ValidSpec, SpecProblems> {
+        ClusterSpec::parse(&format!(
+            "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  vip: {{addresses: [10.77.0.100/24]}}\n  \
+             controlPlane: {{kubernetesVersion: v1.34.3, bundle: /b}}\n  nodes: {{bundle: /n, {nodes}}}\n  \
+             addons: {{kubelet: {{config: {{maxPods: 50, systemReserved: {{cpu: '1', memory: 1Gi}}}}}}}}\n"
+        ))
+    }
+
+    #[test]
+    fn a_pool_overrides_only_what_it_names_and_survives_storage() {
+        let spec = parse(
+            "labels: {site: a, tier: app}, kubelet: {extraArgs: {v: '2', cloud-provider: external}}, pools: {plain: , \
+             gpu: {bundle: /gpu, maxUnavailable: 3, labels: {tier: gpu}, \
+             kubelet: {config: {maxPods: null, systemReserved: {cpu: '2'}}, extraArgs: {v: '4'}}}}",
+        )
+        .unwrap();
+        assert_eq!(ClusterSpec::parse_stored(&spec.to_yaml()).unwrap(), spec);
+        let gpu = spec.for_pool(Some("gpu")).unwrap();
+        let nodes = gpu.nodes.as_ref().unwrap();
+        assert_eq!((nodes.bundle.as_str(), nodes.max_unavailable), ("/gpu", 3));
+        assert_eq!(
+            json!(nodes.labels),
+            json!({"site": "a", "tier": "gpu", POOL_LABEL: "gpu"})
+        );
+        assert_eq!(
+            json!(nodes.kubelet),
+            json!({"extraArgs": {"v": "4", "cloud-provider": "external"}})
+        );
+        assert_eq!(
+            json!(gpu.addons.kubelet)["config"],
+            json!({"maxPods": null, "systemReserved": {"cpu": "2", "memory": "1Gi"}})
+        );
+        assert_eq!(spec.for_pool(Some("plain")).unwrap().addons, spec.addons);
+        assert_eq!(spec.for_pool(Some("other")), None);
+    }
+
+    #[test]
+    fn a_wrong_setting_is_refused_at_its_path() {
+        for (nodes, path) in [
+            ("pools: {GPU: {}}", "pools.GPU"),
+            ("pools: {a: {network: none}}", "pools.a.network"),
+            ("pools: {a: {bundle: here}}", "pools.a.bundle"),
+            ("pools: {a: {maxUnavailable: 0}}", "pools.a.maxUnavailable"),
+            ("pools: {a: {taints: [b]}}", "pools.a.taints[0]"),
+            (
+                "pools: {a: {kubelet: {config: {maxPods: many}}}}",
+                "pools.a.kubelet.config.maxPods",
+            ),
+            (
+                "pools: {a: {kubelet: {extraArgs: {root-dir: /k}}}}",
+                "pools.a.kubelet.extraArgs.root-dir",
+            ),
+            (
+                "kubelet: {extraArgs: {--node-ip: 10.0.0.1}}",
+                "kubelet.extraArgs.node-ip",
+            ),
+        ] {
+            let problems = parse(nodes).unwrap_err().problems;
+            assert!(
+                matches!(&problems[..], [only] if only.path == format!("spec.nodes.{path}")),
+                "{nodes}: {problems:?}"
+            );
+        }
+        let many: Vec<_> = (0..=POOLS_MAX).map(|n| format!("p{n}: {{}}")).collect();
+        assert!(parse(&format!("pools: {{{}}}", many.join(", "))).is_err());
+    }
+}
