@@ -7,17 +7,21 @@ use serde_json::Value;
 
 use crate::config::Config;
 use crate::error::{self, Result};
-use crate::tool;
+use crate::{handlers, tool};
 
 /// A drain has already given the evictable Pods their own grace periods.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The containers and sandboxes that runc has.
+/// The containers and sandboxes of all runtime handlers.
 pub(crate) fn ids(config: &Config) -> Vec<String> {
-    tool::names_in(config.runtime("runc/k8s.io"))
+    let mut ids = tool::names_in(config.runtime("runc/k8s.io"));
+    ids.extend(handlers::ids(config));
+    ids.sort();
+    ids.dedup();
+    ids
 }
 
-/// Stops every container and sandbox. It asks runc, so it works while containerd does not.
+/// Stops every container and sandbox. It asks runc and the shims, so it works while containerd does not.
 pub(crate) async fn stop_all(config: &Config) -> Result<()> {
     if ids(config).is_empty() {
         return Ok(());
@@ -31,12 +35,16 @@ pub(crate) async fn stop_all(config: &Config) -> Result<()> {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     for id in ids(config) {
+        // runc would remove the record of another handler's container, and leave it running.
+        if handlers::delete(config, &id).await.is_err() {
+            continue;
+        }
         let _ = runc(config, &["delete", "--force", &id]).await;
     }
     match ids(config).first() {
         Some(id) => Err(error::failed(
             "stop the containers",
-            format!("runc cannot delete {id}; if that persists, reboot this host"),
+            format!("the container {id} cannot be deleted; if that persists, reboot this host"),
         )),
         None => Ok(()),
     }

@@ -74,14 +74,14 @@ impl Sandbox {
     }
 }
 
-fn cache_files(config: &Config) -> Vec<PathBuf> {
+pub(crate) fn cache_files(config: &Config) -> Vec<PathBuf> {
     let directory = config.host("var/lib/cni/results");
     let names = tool::names_in(&directory).into_iter();
     let own = names.filter(|name| name.starts_with(&format!("{NETWORK}-")));
     own.map(|name| directory.join(name)).collect()
 }
 
-/// The cache outlives a reboot, so only runc shows which sandboxes exist.
+/// The cache outlives a reboot, so only the runtime shows which sandboxes exist.
 pub(crate) fn running_entries(config: &Config) -> Vec<Value> {
     let ids = containers::ids(config);
     let files = cache_files(config).into_iter();

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::config::Config;
 use crate::error::{NodeError, Result};
 use crate::render::Platform;
-use crate::{settings, tool};
+use crate::{drop_ins, settings, tool};
 
 /// Without `desired`, checks for a node with the default settings.
 pub(crate) async fn run(config: &Config, desired: Option<&Desired>) -> Vec<Finding> {
@@ -22,6 +22,9 @@ pub(crate) async fn run(config: &Config, desired: Option<&Desired>) -> Vec<Findi
     } else {
         Vec::new()
     };
+    if desired.and_then(|desired| desired.config.as_ref()?.standard_paths()) == Some(true) {
+        findings.push(present_drop_ins(config));
+    }
     let mut missing = Vec::new();
     for module in settings::unloaded_modules(config, pods, builtin) {
         if tool::run("modprobe", &["--dry-run", module]).await.is_err() {
@@ -115,6 +118,23 @@ fn resolver(config: &Config, wanted: Option<&NodeConfig>) -> Finding {
         "set resolvConf in spec.addons.kubelet.config to a file that names the upstream servers on every node",
     );
     if !loopback.is_empty() {
+        found.set_level(Level::Warning);
+    }
+    found
+}
+
+/// They may be the operator's, or left by an earlier installation.
+fn present_drop_ins(config: &Config) -> Finding {
+    let used = |path: &std::path::PathBuf| format!("containerd will use {}", path.display());
+    let files: Vec<String> = drop_ins::paths(config).iter().map(used).collect();
+    let advice = "remove the files that an earlier installation has left";
+    let mut found = finding(
+        "drop-ins",
+        codes::NODE_HOST_DROP_INS_PRESENT,
+        &files,
+        advice,
+    );
+    if !files.is_empty() {
         found.set_level(Level::Warning);
     }
     found

@@ -7,6 +7,7 @@ use khactl_model::nodes::{Desired, NodeConfig};
 use rustix::thread::{CapabilitySet, capabilities};
 use serde_json::{Value, json};
 
+use crate::chaining::Directories;
 use crate::config::Config;
 use crate::credentials::{KUBELET_PEM, KUBERNETES_CA};
 use crate::tool;
@@ -55,20 +56,15 @@ fn is_initial_user_namespace(config: &Config) -> bool {
     map.is_empty() || map.contains("4294967295")
 }
 
-/// Format version 2, which containerd 1.x reads and 2.x converts. Other network plug-ins expect the Pods' namespaces in /run/netns.
+/// Format version 2, which containerd 1.x reads and 2.x converts.
 pub(crate) fn containerd(
     config: &Config,
     platform: &Platform,
     pause_image: &str,
-    builtin: bool,
+    cni: Directories,
 ) -> String {
     // A JSON string is a TOML string too.
     let quoted = |path: PathBuf| json!(path.to_string_lossy());
-    let (plugins, networks) = if builtin {
-        (config.data("bin"), config.data("cni"))
-    } else {
-        (config.host("opt/cni/bin"), config.host("etc/cni/net.d"))
-    };
     format!(
         r#"version = 2
 root = {root}
@@ -80,7 +76,7 @@ address = {socket}
 sandbox_image = {pause}
 restrict_oom_score_adj = {restricted}
 disable_apparmor = false
-netns_mounts_under_state_dir = {builtin}
+netns_mounts_under_state_dir = {private_namespaces}
 [{cri}.containerd]
 snapshotter = "{snapshotter}"
 default_runtime_name = "runc"
@@ -104,21 +100,14 @@ config_path = {registries}
         snapshotter = platform.snapshotter,
         runc = quoted(config.runtime("runc")),
         systemd = platform.systemd,
-        plugins = quoted(plugins),
-        networks = quoted(networks),
+        private_namespaces = cni.private_namespaces,
+        plugins = quoted(cni.plugins),
+        networks = quoted(cni.networks),
         registries = quoted(config.data("registries")),
     )
 }
 
-const CRI: &str = r#"plugins."io.containerd.grpc.v1.cri""#;
-
-/// A registry's `hosts.toml`. containerd falls back to the registry itself.
-pub(crate) fn mirror(url: &str) -> String {
-    format!(
-        "[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\n",
-        json!(url)
-    )
-}
+pub(crate) const CRI: &str = r#"plugins."io.containerd.grpc.v1.cri""#;
 
 /// The defaults, then the spec's settings, then those that khanode depends on. There is no default `staticPodPath`, because a host
 /// that was migrated from kubeadm may still have the manifests of its control plane.
@@ -261,9 +250,17 @@ mod tests {
     }
 
     #[test]
-    fn only_another_network_uses_the_hosts_cni_directories() {
-        let text =
-            |builtin| containerd(&Config::below(Path::new("/h")), &PLATFORM, "pause", builtin);
+    fn by_default_only_another_network_uses_the_hosts_cni_directories() {
+        let config = Config::below(Path::new("/h"));
+        let text = |builtin: bool| {
+            let desired = Desired {
+                network: builtin.then(khactl_model::nodes::NetworkConfig::default),
+                ..Desired::default()
+            };
+            let cni = Directories::of(&config, &desired, &NodeConfig::default());
+            containerd(&config, &PLATFORM, "pause", cni)
+        };
+        assert!(text(true).contains("netns_mounts_under_state_dir = true"));
         assert!(text(true).contains("bin_dir = \"/h/data/bin\"\nconf_dir = \"/h/data/cni\""));
         assert!(
             text(false).contains("bin_dir = \"/h/opt/cni/bin\"\nconf_dir = \"/h/etc/cni/net.d\"")

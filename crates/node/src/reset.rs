@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use khactl_errors::codes;
 use khactl_host::process::ProcessName;
+use khactl_plan::node_host::REBUILD_REQUEST;
 
 use crate::config::Config;
 use crate::credentials::{AGENT_CA, AGENT_CERT, AGENT_KEY};
 use crate::error::{Context, NodeError, Result};
 use crate::state::{MEMBERSHIP, Membership, Node, PEERS, RESETTING};
-use crate::{runtime, settings, tool, volumes};
+use crate::{chaining, crictl, namespaces, runtime, settings, standard_socket, tool, volumes};
 
 const CONTEXT: &str = "reset this node";
 /// The kubelet's directory may be a disk or a link that holds other files too, so only these are removed.
@@ -31,11 +32,13 @@ const KUBELET_ENTRIES: [&str; 16] = [
     "pod_status_manager_state",
     "graceful_node_shutdown_state",
 ];
-const DATA_ENTRIES: [&str; 14] = [
+const DATA_ENTRIES: [&str; 16] = [
     "containerd",
     "containerd.toml",
     "registries",
     "cni",
+    chaining::COPY,
+    REBUILD_REQUEST,
     "bin",
     "bin.new",
     "bundles",
@@ -90,6 +93,7 @@ pub(crate) async fn run(node: &Node, force: bool, logs: bool) -> Result<Vec<Stri
         .context(CONTEXT)?;
 
     let had_kubelet = config.owns_kubelet();
+    namespaces::release(config);
     let mut kept = Box::pin(khactl_overlay::remove(&config.overlay(), had_kubelet)).await;
     kept.extend(settings::undo(node).await);
     let other_network = node.current().desired.network.is_none();
@@ -142,14 +146,16 @@ fn check(membership: &Membership, is_member: bool) -> Result<()> {
 fn owned_paths(config: &Config, logs: bool) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     if config.owns_kubelet() {
+        if standard_socket::is_own(config) {
+            paths.push(config.standard_socket());
+        }
         // Containers' root file systems come first, because they refer to the other directories.
         paths.push(config.host("run/khactl-node"));
         paths.extend(KUBELET_ENTRIES.map(|name| config.kubelet(name)));
         // The kubelet writes it for a graceful shutdown.
         paths.push(config.host("etc/systemd/logind.conf.d/99-kubelet.conf"));
-        if settings::has_socket_link(config) {
-            paths.push(config.standard_socket());
-        }
+        paths.extend(chaining::written_files(config));
+        paths.extend(crictl::written_file(config));
         if logs {
             paths.extend([
                 config.host("var/log/pods"),
@@ -218,13 +224,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn only_a_crictl_configuration_of_khanode_is_removed() {
+        let root = tempfile::tempdir().unwrap();
+        let config = Config::below(root.path());
+        let (path, own) = crictl::missing_file(&config).unwrap();
+        for (text, is_kept) in [("timeout: 5\n", true), (own.as_str(), false)] {
+            config.put("data/kubelet.yaml", "");
+            config.put(&path, text);
+            volumes::remove(&owned_paths(&config, false)).await.unwrap();
+            assert_eq!(crictl::missing_file(&config).is_none(), is_kept);
+        }
+    }
+
+    #[tokio::test]
     async fn the_socket_of_another_containerd_is_kept() {
         let root = tempfile::tempdir().unwrap();
         let config = Config::below(root.path());
         let drop_in = "etc/systemd/logind.conf.d/99-kubelet.conf";
         config.put("data/kubelet.yaml", "");
         config.put(drop_in, "");
-        settings::link_socket(&config).unwrap();
+        config.put("run/khactl-node/containerd.sock", "");
+        standard_socket::link(&config).unwrap();
         volumes::remove(&owned_paths(&config, false)).await.unwrap();
         assert!(tool::is_missing(config.standard_socket()) && !config.host(drop_in).exists());
         config.put("data/kubelet.yaml", "");

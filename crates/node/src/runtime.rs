@@ -5,6 +5,7 @@
 //! ```
 
 mod execute;
+mod extensions;
 mod launch;
 mod observe;
 
@@ -54,6 +55,8 @@ struct Runtime {
 /// Starts the tasks of a joined node.
 pub(crate) async fn start(node: &Arc<Node>, tasks: &mut JoinSet<()>) -> Result<()> {
     let processes = node.processes().await?;
+    let kubelet = processes.fact(ProcessName::Kubelet);
+    crate::consent::load(node, kubelet.is_some_and(|fact| fact.running));
     let (network, wanted) = watch::channel(None);
     let (reporter, health) = watch::channel(Health::default());
     let selection = node.load(ACTIVE).unwrap_or_else(|error| {
@@ -77,6 +80,7 @@ pub(crate) async fn start(node: &Arc<Node>, tasks: &mut JoinSet<()>) -> Result<(
     };
     tasks.spawn(runtime.run(health));
     tasks.spawn(khactl_overlay::run(node.config.overlay(), wanted, reporter));
+    tasks.spawn(crate::consent::run(Arc::clone(node)));
     tasks.spawn(link::run(Arc::clone(node)));
     tasks.spawn(bundle::run(Arc::clone(node)));
     Ok(())
@@ -186,6 +190,7 @@ fn report_health(node: &Node, desired: &Desired, plan: &Plan, network: Health, s
         report.healthy =
             plan.settled && !desired.stop && (network.ready || desired.network.is_none());
         report.paths = network.paths;
+        report.advisories.clone_from(&plan.advisories);
         report.reboot_required = khactl_host::reboot::is_required();
         report.certificates_expire_at_ms = credentials::first_expiry_ms(node);
         if keys_in_use {

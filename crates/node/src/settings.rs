@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use khactl_bundle::digest;
 use khactl_bundle::node::CNI_PLUGINS;
+use khactl_bundle::{Manifest, digest};
 use khactl_model::nodes::Desired;
 use serde::{Deserialize, Serialize};
 
@@ -96,39 +96,37 @@ pub(crate) async fn prepare_kernel(node: &Node, pods: bool, desired: &Desired) -
     Ok(())
 }
 
-/// cAdvisor reads the containers' labels from the standard socket, and no setting of the kubelet changes that.
-pub(crate) fn link_socket(config: &Config) -> Result<()> {
-    let action = "link containerd's standard socket";
-    std::fs::create_dir_all(config.host("run/containerd")).context(action)?;
-    std::os::unix::fs::symlink(config.runtime("containerd.sock"), config.standard_socket())
-        .context(action)
+/// Whether [`add_plugins`] has something to do for the bundle with this manifest.
+pub(crate) fn lacks_plugins(node: &Node, manifest: &Manifest) -> bool {
+    let added = node.load::<Undo>(UNDO).unwrap_or_default().plugins;
+    CNI_PLUGINS.into_iter().any(|name| {
+        let digests = added.get(name).zip(manifest.programs.get(name));
+        tool::is_missing(node.config.host("opt/cni/bin").join(name))
+            || digests.is_some_and(|(own, bundled)| *own != bundled.sha256)
+    })
 }
 
-/// Whether the standard socket is khanode's link, and not the socket of another containerd.
-pub(crate) fn has_socket_link(config: &Config) -> bool {
-    let target = config.standard_socket().read_link();
-    target.is_ok_and(|target| target == config.runtime("containerd.sock"))
-}
-
-pub(crate) fn lacks_plugins(config: &Config) -> bool {
-    let directory = config.host("opt/cni/bin");
-    CNI_PLUGINS
-        .iter()
-        .any(|name| tool::is_missing(directory.join(name)))
-}
-
-/// Adds the plug-ins that another network expects and the host lacks.
+/// Adds the bundle's plug-ins that the standard directory lacks, and updates those that khanode has added.
 pub(crate) async fn add_plugins(node: &Node) -> Result<()> {
     for name in CNI_PLUGINS {
         let target = node.config.host("opt/cni/bin").join(name);
+        let contents = std::fs::read(node.config.data("bin").join(name))
+            .context("read a CNI plug-in of the bundle")?;
+        let bundled = digest::of_bytes(&contents);
+        let mut undo = load_undo(node);
+        let outdated = undo.plugins.remove(name).filter(|own| *own != bundled);
+        if let Some(own) = &outdated
+            && std::fs::read(&target).is_ok_and(|found| digest::of_bytes(&found) == *own)
+        {
+            std::fs::remove_file(&target).context("remove an outdated CNI plug-in")?;
+        }
         if target.symlink_metadata().is_err() {
-            let contents = std::fs::read(node.config.data("bin").join(name))
-                .context("read a CNI plug-in of the bundle")?;
-            let mut undo = load_undo(node);
-            undo.plugins
-                .insert(name.to_owned(), digest::of_bytes(&contents));
+            undo.plugins.insert(name.to_owned(), bundled);
             node.store(UNDO, &undo).await?;
             node.write_at(target, &contents, 0o755).await?;
+        } else if outdated.is_some() {
+            // Another installer has replaced it.
+            node.store(UNDO, &undo).await?;
         }
     }
     Ok(())
@@ -200,6 +198,12 @@ mod tests {
         };
         assert_eq!(contents(), ["earlier", "ours", "ours"]);
         node.config.put("opt/cni/bin/portmap", "later");
+        for name in CNI_PLUGINS {
+            node.config.put(&format!("data/bin/{name}"), "newer");
+        }
+        add_plugins(&node).await.unwrap();
+        assert_eq!(contents(), ["earlier", "later", "newer"]);
+        node.config.put("opt/cni/bin/host-local", "later");
         assert_eq!(undo(&node).await.len(), 1);
         assert_eq!(contents(), ["earlier", "later", ""]);
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use khactl_plan::node_host::{Image, Store, StoredImage};
+use khactl_plan::node_host::{Image, REBUILD_REQUEST, Store, StoredImage};
 use tonic::Request;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -99,6 +99,7 @@ pub(crate) async fn observe(config: &Config, snapshotter: &str, running: bool) -
         has_content: !is_empty(&root.join(BLOBS).join("sha256")),
         images: listed.map(|images| images.into_iter().map(stored).collect()),
         lacks_files,
+        rebuild_requested: config.data(REBUILD_REQUEST).is_file(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! What khanode does on its own host. [`plan_node`] compares the desired state with the [`Facts`], so an effect that is lost or
 //! undone is planned again.
 
+mod extensions;
 mod facts;
 mod history;
 mod images;
@@ -13,6 +14,7 @@ mod tests;
 use khactl_model::facts::Problem;
 use khactl_model::nodes::{Desired, NodeConfig};
 
+pub use extensions::{DropIn, Extensions};
 pub use facts::{Bundle, Daemon, Facts, Image, Process, ServingCertificate, Store, StoredImage};
 pub use history::History;
 pub use output::KUBELET_STATE_FILES;
@@ -20,6 +22,8 @@ pub use selection::{Rejection, Selection};
 
 /// How long a process may take to pass its health check.
 pub const START_TIMEOUT_MS: u64 = 60_000;
+/// The file in khanode's directory with which an operator asks for [`Effect::ResetRuntime`].
+pub const REBUILD_REQUEST: &str = "rebuild-containerd";
 /// The shortest time between two attempts that are costly.
 const RETRY_MS: u64 = 20_000;
 
@@ -43,8 +47,11 @@ pub enum Effect {
     RemoveBundle(String),
     /// Writes one of [`Facts::stale_files`].
     Write(String),
-    RemoveMirror(String),
+    /// Removes one of [`Facts::stray_registry_files`].
+    RemoveRegistryFile(String),
     AddPlugins,
+    /// Removes the built-in network from the standard CNI directory.
+    RemoveCniList,
     /// Makes containerd reachable at its standard path.
     LinkSocket,
     /// Starts the process, or replaces one that has other inputs.
@@ -88,6 +95,7 @@ pub struct Plan {
     /// In the order of execution.
     pub effects: Vec<Effect>,
     pub problems: Vec<Problem>,
+    pub advisories: Vec<Problem>,
     /// Everything that should run is healthy, or everything has stopped as it should.
     pub settled: bool,
     /// No kubelet runs with other CAs or certificates than the stored ones.
@@ -123,8 +131,10 @@ pub fn plan_node(desired: &Desired, facts: &Facts, history: &History, now_ms: u6
             .extend((!plan.settled).then_some(Effect::StopAll));
         return plan;
     }
-    plan.settled = converge(&cx, &mut plan.effects);
+    let holds_turn = desired.switch && facts.extensions.is_incomplete();
+    plan.settled = converge(&cx, &mut plan.effects) && !holds_turn;
     plan.problems = problems::all(&cx);
+    plan.advisories = extensions::advisories(&cx);
     plan.imported = images::has_wanted(&cx);
     plan
 }
@@ -161,6 +171,9 @@ fn converge(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
     if !containerd(cx, effects) {
         return false;
     }
+    if facts.extensions.has_unused_cni_list {
+        effects.push(Effect::RemoveCniList);
+    }
     // A failed import must not keep the kubelet from running the other Pods.
     let has_images = images::import_active(cx, config, effects);
     if !kubelet(cx, effects) {
@@ -189,10 +202,10 @@ fn prepare_host(cx: &Cx<'_>, pods: bool, effects: &mut Vec<Effect>) {
     if !facts.network_is_current {
         effects.push(Effect::Connect);
     }
+    // Before the writes, which would follow a stray link.
+    let strays = facts.stray_registry_files.iter().cloned();
+    effects.extend(strays.map(Effect::RemoveRegistryFile));
     effects.extend(facts.stale_files.iter().cloned().map(Effect::Write));
-    let unwanted = |registry: &&String| !cx.desired.registry_mirrors.contains_key(*registry);
-    let mirrors = facts.mirrors.iter().filter(unwanted);
-    effects.extend(mirrors.cloned().map(Effect::RemoveMirror));
 }
 
 /// Stops the sandboxes that have addresses of former ranges, once their replacements will get new ones.
@@ -226,20 +239,25 @@ fn containerd(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
         effects.extend([Effect::ResetRuntime, Effect::Start(Daemon::Containerd)]);
         return false;
     }
-    run(cx, Daemon::Containerd, effects)
+    !would_forget(cx.facts) && run(cx, Daemon::Containerd, effects)
+}
+
+/// Whether containerd is about to start without its database. It would not know the running containers, and the kubelet would start
+/// second copies.
+fn would_forget(facts: &Facts) -> bool {
+    let starts = !facts.containerd.is_running() || !facts.containerd.is_current();
+    starts && !facts.store.has_database && (facts.store.has_content || facts.containers > 0)
 }
 
 fn must_reset(cx: &Cx<'_>) -> bool {
     let facts = cx.facts;
-    // Without its database, containerd would not know the running containers, and the kubelet would start second copies.
-    let would_forget = !facts.containerd.is_running()
-        && !facts.store.has_database
-        && (facts.store.has_content || facts.containers > 0);
-    // During a trial, the new containerd is the suspect.
-    would_forget
-        || (cx.history.is_damaged(cx.now_ms)
-            && cx.history.may_reset(cx.now_ms)
-            && facts.selection.previous.is_none())
+    let lost = !facts.containerd.is_running() && would_forget(facts);
+    // A new containerd that is on trial may be the cause, and so may a drop-in, unless the database is gone.
+    let has_suspect = facts.selection.previous.is_some()
+        || (facts.extensions.applies_drop_ins() && facts.store.has_database);
+    let damaged =
+        cx.history.is_damaged(cx.now_ms) && cx.history.may_reset(cx.now_ms) && !has_suspect;
+    facts.store.rebuild_requested || (cx.desired.automatic_repair && (lost || damaged))
 }
 
 fn kubelet(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {

@@ -29,11 +29,7 @@ pub(super) fn objects(inputs: &Inputs<'_>, version: KubernetesVersion) -> Vec<Va
             "cluster-info",
             &json!({"kubeconfig": cluster_info(inputs)}),
         ),
-        config_map(
-            SYSTEM,
-            "kubeadm-config",
-            &json!({"ClusterConfiguration": cluster(spec, version)}),
-        ),
+        configuration(spec, version),
         config_map(SYSTEM, &kubelet_name, &json!({"kubelet": kubelet(spec)})),
         role("", "kubeadm:get-nodes", &get_nodes),
         binding("", "kubeadm:get-nodes", "kubeadm:get-nodes", &joining),
@@ -75,6 +71,11 @@ pub(super) fn objects(inputs: &Inputs<'_>, version: KubernetesVersion) -> Vec<Va
         &both,
     ));
     objects
+}
+
+pub(super) fn configuration(spec: &ClusterSpec, version: KubernetesVersion) -> Value {
+    let data = json!({"ClusterConfiguration": cluster(spec, version)});
+    config_map(SYSTEM, "kubeadm-config", &data)
 }
 
 fn cluster_info(inputs: &Inputs<'_>) -> String {

@@ -133,7 +133,7 @@ if [ -z "${KHACTL_MIRROR:-}" ] && command -v micromamba >/dev/null; then from_co
 from_distribution
 install -t "$out/bin" "$work"/kubernetes/bin/{kubelet,kubeadm}
 for name in containerd containerd-shim-runc-v2 ctr runc; do install -t "$out/bin" "$(unpacked "$name")"; done
-for name in ptp bridge host-local loopback portmap; do install -t "$out/cni" "$(unpacked "$name")"; done
+for name in ptp bridge host-local loopback portmap tuning; do install -t "$out/cni" "$(unpacked "$name")"; done
 build_images
 build_bundle
 mv "$out" "$directory"

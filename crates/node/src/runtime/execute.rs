@@ -3,13 +3,15 @@
 use khactl_host::files;
 use khactl_host::process::ProcessName;
 use khactl_model::nodes::Desired;
-use khactl_plan::node_host::{Daemon, Effect, Plan, Selection};
+use khactl_plan::node_host::{Daemon, Effect, Plan, REBUILD_REQUEST, Selection};
 
 use super::observe::Observation;
 use super::{ACTIVE, Runtime, STOP_GRACE, launch, now_ms, process_name, stop};
 use crate::credentials::KUBELET_PEM;
 use crate::error::{self, Context, Result};
-use crate::{bundle, host_ports, preflight, settings, store, tool};
+use crate::{
+    bundle, chaining, host_ports, namespaces, preflight, settings, standard_socket, store, tool,
+};
 
 impl Runtime {
     /// Adds the failures to the plan's problems.
@@ -53,7 +55,7 @@ impl Runtime {
         match effect {
             Effect::StopAll => {
                 tracing::warn!(
-                    "stopping this node's Pods: it is being removed, or its pod ranges have changed"
+                    "stopping this node's Pods: it is fenced or being removed, or its pod ranges have changed"
                 );
                 stop(&node, &self.processes).await
             }
@@ -78,14 +80,15 @@ impl Runtime {
             Effect::LinkBundle(digest) => bundle::activate(config, digest).await,
             Effect::RemoveBundle(name) => bundle::remove(&node, name).await,
             Effect::Write(name) => node.write(name, &observed.files[name]).await,
-            Effect::RemoveMirror(registry) => {
-                files::remove_tree(config.data("registries").join(registry))
+            Effect::RemoveRegistryFile(path) => {
+                files::remove_tree(config.data(crate::registries::DIRECTORY).join(path))
                     .await
-                    .context("remove a registry mirror")
+                    .context("remove a registry's settings")
             }
             Effect::AddPlugins => settings::add_plugins(&node).await,
+            Effect::RemoveCniList => chaining::remove(config).await,
             // A running kubelet finds it at its next start. A restart now could make ready Pods unready for a moment.
-            Effect::LinkSocket => settings::link_socket(config),
+            Effect::LinkSocket => standard_socket::link(config),
             Effect::Start(daemon) => self.start_process(*daemon, observed).await,
             Effect::Stop(daemon) => self.stop_process(*daemon).await,
             Effect::ResetRuntime => self.reset_runtime().await,
@@ -149,7 +152,11 @@ impl Runtime {
             .kill_descendants(ProcessName::Containerd)
             .await
             .context("stop containerd's shims")?;
+        namespaces::release(config);
         host_ports::forget_all(config, &launch::path_variable(config)).await;
-        store::clear(config).await
+        store::clear(config).await?;
+        files::remove(config.data(REBUILD_REQUEST))
+            .await
+            .context("remove the request to rebuild containerd's state")
     }
 }

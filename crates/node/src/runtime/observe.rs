@@ -9,16 +9,21 @@ use khactl_host::logs;
 use khactl_host::probe::Probe;
 use khactl_model::nodes::Desired;
 use khactl_overlay::Network;
-use khactl_plan::node_host::{Daemon, Facts, KUBELET_STATE_FILES, Process, ServingCertificate};
+use khactl_plan::node_host::{
+    Daemon, Extensions, Facts, KUBELET_STATE_FILES, Process, ServingCertificate,
+};
 
 use super::launch::{self, Launch};
-use super::{ACTIVE, IDLE_INTERVAL, Runtime, now_ms, process_name};
+use super::{ACTIVE, IDLE_INTERVAL, Runtime, extensions, now_ms, process_name};
 use crate::config::Config;
 use crate::credentials::{self, KUBELET_PEM};
 use crate::error::NodeError;
 use crate::render::{self, Platform};
 use crate::state::{MEMBERSHIP, Membership};
-use crate::{bundle, containers, host_ports, pod_addresses, settings, store, tool};
+use crate::{
+    bundle, chaining, containers, drop_ins, host_ports, pod_addresses, settings, standard_socket,
+    store, tool,
+};
 
 const PORTS_INTERVAL_MS: u64 = 20_000;
 
@@ -50,17 +55,30 @@ impl Runtime {
         let pem = node.read(KUBELET_PEM);
 
         let (mut launches, mut error) = (BTreeMap::new(), None);
+        let (mut extensions, mut lacks_plugins) = (Extensions::default(), false);
         if let Some((active, manifest)) = active.as_ref().zip(manifest.as_ref()) {
-            let launch = launch::containerd(config, &platform, desired, active, manifest);
+            let drop_ins = drop_ins::read(config, active, &self.history);
+            extensions = extensions::observe(config, desired, active, &drop_ins);
+            lacks_plugins = (desired.network.is_none() || chaining::is_on(desired, active))
+                && settings::lacks_plugins(&node, manifest);
+            let launch =
+                launch::containerd(config, &platform, desired, active, manifest, &drop_ins);
             launches.insert(Daemon::Containerd, launch);
-            if !pem.is_empty() && !desired.stop {
+            if !pem.is_empty() && !desired.stop && !node.report.borrow().awaits_consent {
                 match launch::kubelet(config, &platform, membership, active, &pem) {
                     Ok(launch) => drop(launches.insert(Daemon::Kubelet, launch)),
                     Err(cause) => error = Some(cause),
                 }
             }
         }
-        let files = self.stale_files(desired, &launches);
+        let registries = if active.is_some() {
+            crate::registries::Wanted::observe(config, desired)
+        } else {
+            crate::registries::Wanted::default()
+        };
+        node.set_problems("registries", registries.problems());
+        let mut files = self.stale_files(desired, &launches);
+        files.extend(registries.stale(config));
 
         let mut containerd = self.process(Daemon::Containerd, &launches);
         let store = store::observe(config, platform.snapshotter, containerd.is_running()).await;
@@ -89,10 +107,11 @@ impl Runtime {
             bundles: bundle::observe(config),
             linked_bundle: bundle::linked(config),
             stale_files: files.keys().cloned().collect(),
-            mirrors: tool::names_in(config.data("registries")),
+            stray_registry_files: registries.strays(config),
             cni_config: node.read("cni/10-khactl.conflist"),
-            lacks_plugins: desired.network.is_none() && settings::lacks_plugins(config),
-            lacks_standard_socket: tool::is_missing(config.standard_socket()),
+            lacks_plugins,
+            lacks_standard_socket: standard_socket::is_due(config),
+            extensions,
             containerd,
             store,
             containerd_log: self.new_log_lines(),
@@ -138,14 +157,13 @@ impl Runtime {
         if self.selection.config.is_some() {
             let selection = serde_json::to_string(&self.selection).ok();
             files.extend(selection.map(|text| (ACTIVE.to_owned(), text)));
-            for (registry, url) in &desired.registry_mirrors {
-                let name = format!("registries/{registry}/hosts.toml");
-                files.insert(name, render::mirror(url));
-            }
         }
         files.retain(|name, text| self.node.read(name) != *text);
         if desired.network.is_some() {
             files.extend(pod_addresses::lost_reservations(&self.node.config));
+        }
+        if let Some(active) = &self.selection.config {
+            files.extend(extensions::stale_files(&self.node.config, desired, active));
         }
         // The link may be storing a newer one, so only a file that has no valid contents is replaced.
         if serde_json::from_str::<Membership>(&self.node.read(MEMBERSHIP)).is_err() {

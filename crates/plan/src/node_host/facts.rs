@@ -6,7 +6,7 @@ use std::fmt;
 use khactl_model::facts::ProcessFact;
 use khactl_model::nodes::NodeConfig;
 
-use super::Selection;
+use super::{Extensions, Selection};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Daemon {
@@ -40,18 +40,19 @@ pub struct Facts {
     pub linked_bundle: String,
     /// The files of khanode that are missing, damaged or outdated.
     pub stale_files: Vec<String>,
-    /// The registries that have a mirror.
-    pub mirrors: Vec<String>,
+    /// The paths in khanode's registry directory that neither the spec nor the operator's directory has.
+    pub stray_registry_files: Vec<String>,
     pub cni_config: String,
-    /// The host lacks a CNI plug-in that another network expects.
+    /// The standard directory is in use, and a CNI plug-in of the bundle is missing or outdated there.
     pub lacks_plugins: bool,
-    /// Nothing is at the standard path of containerd's socket.
+    /// The standard path of containerd's socket is free, or has the link to an earlier socket.
     pub lacks_standard_socket: bool,
+    pub extensions: Extensions,
     pub containerd: Process,
     pub store: Store,
     /// What containerd has logged since the previous facts.
     pub containerd_log: String,
-    /// How many containers and sandboxes runc has.
+    /// How many containers and sandboxes the runtime handlers have.
     pub containers: usize,
     /// The running sandboxes whose host ports have no rules.
     pub unmapped_sandboxes: Vec<String>,
@@ -116,6 +117,8 @@ pub struct Store {
     pub images: Option<Vec<StoredImage>>,
     /// The database lists one of `images` whose files are gone.
     pub lacks_files: bool,
+    /// [`super::REBUILD_REQUEST`] exists.
+    pub rebuild_requested: bool,
 }
 
 #[derive(Debug, Clone, Default)]

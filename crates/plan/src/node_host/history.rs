@@ -2,8 +2,9 @@
 
 use khactl_model::facts::Problem;
 
+use super::extensions::Trial;
 use super::output::{self, SandboxFault};
-use super::{Daemon, Effect, Facts, RETRY_MS};
+use super::{Daemon, Effect, Facts, RETRY_MS, START_TIMEOUT_MS};
 
 /// The facts are not read at one instant, so damage counts only if they still show it after this time.
 const DAMAGE_CONFIRMED_MS: u64 = 4_000;
@@ -13,6 +14,8 @@ const RESETS_WINDOW_MS: u64 = 3_600_000;
 const SANDBOX_FAILING_MS: u64 = 15_000;
 const SANDBOX_FORGOTTEN_MS: u64 = 120_000;
 pub(super) const KEEPS_EXITING: u32 = 3;
+/// The tool that has written a drop-in may cause one exit with its signal.
+const DROP_IN_EXITS_MAX: u32 = 2;
 
 #[derive(Debug, Default)]
 pub struct History {
@@ -22,6 +25,7 @@ pub struct History {
     pub(super) prepared: Option<Effect>,
     pub(super) imports: Attempt,
     pub(super) ports: Attempt,
+    pub(super) drop_ins: Trial,
     /// The last facts showed that containerd's state is damaged.
     shows_damage: bool,
     damaged_since_ms: Option<u64>,
@@ -85,6 +89,7 @@ impl History {
             record.unhealthy_since_ms = since(record.unhealthy_since_ms, unhealthy, now_ms);
         }
         self.observe_damage(facts, now_ms);
+        self.observe_drop_ins(facts, now_ms);
         if facts.unmapped_sandboxes.is_empty() {
             self.ports = Attempt::default();
         }
@@ -108,9 +113,10 @@ impl History {
     fn observe_damage(&mut self, facts: &Facts, now_ms: u64) {
         let (process, store) = (&facts.containerd, &facts.store);
         self.shows_damage = if process.healthy {
-            !store.has_database || store.lacks_files
+            // Other signs may end with the restart that is due.
+            !store.has_database || (store.lacks_files && process.is_current())
         } else {
-            output::blames_state(&process.output)
+            process.is_current() && output::blames_state(&process.output)
         };
         // Each start of a process that keeps exiting begins with an empty output.
         let restarting = process.is_running()
@@ -119,6 +125,22 @@ impl History {
             && self.damaged_since_ms.is_some();
         let lasts = self.shows_damage || restarting;
         self.damaged_since_ms = since(self.damaged_since_ms, lasts, now_ms);
+    }
+
+    fn observe_drop_ins(&mut self, facts: &Facts, now_ms: u64) {
+        self.drop_ins.observe(facts, self.shows_damage, now_ms);
+        let (process, record) = (&facts.containerd, &self.containerd);
+        let damaged = self.is_damaged(now_ms) && facts.store.has_database;
+        let fails = (process.has_failed() && record.exits >= DROP_IN_EXITS_MAX)
+            || record.unhealthy_ms(now_ms) > START_TIMEOUT_MS;
+        if damaged || fails {
+            self.drop_ins.note_failure(facts, damaged);
+        }
+    }
+
+    /// False for the digest of a drop-in that containerd is to run without.
+    pub fn admits_drop_in(&self, digest: &str) -> bool {
+        !self.drop_ins.leaves_out(digest)
     }
 
     /// Returns the error, unless later plans report it.
@@ -140,6 +162,7 @@ impl History {
                 self.resets_ms.push(now_ms);
                 (self.damaged_since_ms, self.sandboxes) = (None, None);
                 self.imports = Attempt::default();
+                self.drop_ins.clear_suspects();
             }
             Effect::Import { .. } | Effect::Unpin(_) => {
                 // The success of one image does not hide the failure of another.

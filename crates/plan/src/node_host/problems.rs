@@ -5,9 +5,11 @@ use khactl_model::facts::Problem;
 
 use super::history::KEEPS_EXITING;
 use super::output::SandboxFault;
-use super::{Cx, Daemon, START_TIMEOUT_MS, images};
+use super::{Cx, Daemon, START_TIMEOUT_MS, extensions, images, must_reset, would_forget};
 
-fn problem(code: &str, subject: &str, text: impl Into<String>, advice: &str) -> Problem {
+const REBUILD: &str = "check the node's disk, and run `touch /var/lib/khactl-node/rebuild-containerd` there; that restarts its Pods and deletes its images";
+
+pub(super) fn problem(code: &str, subject: &str, text: impl Into<String>, advice: &str) -> Problem {
     Problem {
         code: code.to_owned(),
         host: String::new(),
@@ -29,7 +31,8 @@ pub(super) fn all(cx: &Cx<'_>) -> Vec<Problem> {
         sandboxes(cx),
         host_ports(cx),
     ];
-    found.into_iter().flatten().collect()
+    let found = found.into_iter().flatten();
+    found.chain(extensions::problems(cx)).collect()
 }
 
 fn bundle(cx: &Cx<'_>) -> Option<Problem> {
@@ -45,14 +48,19 @@ fn bundle(cx: &Cx<'_>) -> Option<Problem> {
 }
 
 fn damage(cx: &Cx<'_>) -> Option<Problem> {
-    (cx.history.is_damaged(cx.now_ms) && !cx.history.may_reset(cx.now_ms)).then(|| {
-        problem(
-            codes::NODE_HOST_STATE_DAMAGED,
-            "",
-            "containerd's state is damaged again, although khanode has rebuilt it three times within an hour",
-            "check the node's disk; then `systemctl restart khanode` on the node rebuilds the state",
-        )
-    })
+    let (damaged, lost) = (cx.history.is_damaged(cx.now_ms), would_forget(cx.facts));
+    let text = if must_reset(cx) || !(damaged || lost) {
+        return None;
+    } else if !cx.desired.automatic_repair {
+        "containerd's state is lost or damaged; an automatic rebuild needs feature level 3 and spec.repair.automatic"
+    } else if !cx.history.may_reset(cx.now_ms) {
+        "containerd's state is damaged again, although khanode has rebuilt it three times within an hour"
+    } else if lost {
+        "containerd's database is lost"
+    } else {
+        return None;
+    };
+    Some(problem(codes::NODE_HOST_STATE_DAMAGED, "", text, REBUILD))
 }
 
 fn down(cx: &Cx<'_>, daemon: Daemon) -> Option<Problem> {
@@ -77,12 +85,16 @@ fn down(cx: &Cx<'_>, daemon: Daemon) -> Option<Problem> {
 }
 
 fn rejection(cx: &Cx<'_>) -> Option<Problem> {
-    let process = &cx.facts.selection.rejection.as_ref()?.process;
+    let rejection = cx.facts.selection.rejection.as_ref()?;
+    let process = &rejection.process;
+    let cause = rejection.flag.as_ref().map_or_else(String::new, |flag| {
+        format!(": it does not accept the flag {flag}, or its value")
+    });
     Some(problem(
         codes::NODE_HOST_CONFIG_REJECTED,
         "",
         format!(
-            "{process} failed with the new bundle or kubelet configuration, so the node has returned to the previous one"
+            "{process} failed with the new bundle or kubelet configuration, so the node has returned to the previous one{cause}"
         ),
         &format!("run `khactl logs {process}` on the node, and correct the spec"),
     ))
@@ -96,16 +108,13 @@ fn sandboxes(cx: &Cx<'_>) -> Option<Problem> {
         ),
         SandboxFault::Image => (
             "containerd cannot get the sandbox image",
-            "make its registry reachable, set spec.nodes.registryMirrors, or add the image to the node bundle",
+            "make its registry reachable, set spec.nodes.proxy or spec.nodes.registries, or add the image to the node bundle",
         ),
         SandboxFault::Network => (
             "a CNI plug-in fails",
             "run `khactl logs containerd` on the node",
         ),
-        SandboxFault::State => (
-            "containerd cannot use its stored images",
-            "on the node, run `rm -r /var/lib/khactl-node/containerd/io.containerd.metadata.v1.bolt`; khanode then rebuilds containerd's state and restarts the node's Pods",
-        ),
+        SandboxFault::State => ("containerd cannot use its stored images", REBUILD),
         SandboxFault::Other => (
             "the container runtime fails",
             "on the node, run `khactl logs containerd`, and then `khactl restart containerd`",

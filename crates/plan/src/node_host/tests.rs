@@ -1,3 +1,5 @@
+mod extensions;
+
 use khactl_errors::codes;
 use khactl_model::facts::{ExitFact, ProcessFact, UnexpectedExits};
 
@@ -85,6 +87,7 @@ impl Host {
             history: History::default(),
             now_ms: 1_000_000,
         };
+        host.desired.automatic_repair = true;
         host.facts.store.has_database = true;
         host.facts.store.images = Some(vec![stored("pause", "1")]);
         host.want("old", &[image("pause", "1")]);

@@ -1,7 +1,7 @@
 //! Keeps kubeadm's own `cluster-info` and `kubeadm-config` current. The cluster state does not record every import, so the objects
-//! themselves show whether this is needed.
+//! themselves show whether this is needed. Also publishes the pod range for a network plug-in.
 
-use khactl_kube::builtin::imported;
+use khactl_kube::builtin::{KUBEADM, imported, pod_range};
 use khactl_model::state::Key;
 use khactl_model::status::Problem;
 use std::time::Duration;
@@ -35,6 +35,10 @@ pub(crate) async fn update(member: &Member, current: &mut CurrentSpec) -> Option
     let state = member.cluster.state();
     let spec = current.active(&state)?;
     let ca_pem = state.trusted_pem(Key::Kubernetes)?;
+    // The set of a worker token has that object.
+    if state.feature_level >= 3 && !state.manifests.sets.contains_key(KUBEADM) {
+        pod_range::publish(&api, &spec).await.ok()?;
+    }
     imported::update(&api, &spec, &ca_pem, &state.manifests)
         .await
         .ok()
