@@ -13,7 +13,7 @@ pub(crate) fn may_fail(round: &Round, convergence: Duration) -> MayFail {
     let until_converged = MayFail::outage(faults + convergence);
     match command {
         // The node may have all replicas of CoreDNS.
-        _ if round.node_fault.is_some() => MayFail {
+        _ if round.node_fault.is_some() || round.node_loss.is_some() => MayFail {
             api_outage: MayFail::AT_FAILOVER.api_outage,
             ..MayFail::outage(LONG + convergence)
         },

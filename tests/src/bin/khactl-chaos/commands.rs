@@ -1,8 +1,10 @@
 //! What an operator types while the faults last.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 use khactl_lab::LabHost;
-use khactl_tests::{BundleCopy, Cluster, Running, SPEC};
+use khactl_tests::{BundleCopy, Cluster, Fencing, NodeLoss, Running, SPEC, StatefulWriter};
 use tempfile::TempDir;
 
 use crate::schedule::Command;
@@ -18,6 +20,8 @@ pub(crate) struct Operator<'a> {
     cluster: &'a Cluster,
     /// Whether the spec lifts the rate limit of repairs.
     repair: bool,
+    /// With it, the spec turns on automatic fencing for all rounds.
+    fencing: Option<Fencing<'a>>,
     recipient: String,
     /// The backup target, visible on every host.
     share: TempDir,
@@ -33,7 +37,7 @@ pub(crate) struct Started {
 }
 
 impl<'a> Operator<'a> {
-    pub(crate) fn new(cluster: &'a Cluster, repair: bool) -> Result<Self> {
+    pub(crate) fn new(cluster: &'a Cluster, repair: bool, fences: bool) -> Result<Self> {
         let key = cluster.sh(
             "cp1",
             &format!("khactl backup keygen --out {KEY} >&2; cat {KEY}"),
@@ -45,6 +49,7 @@ impl<'a> Operator<'a> {
         Ok(Self {
             cluster,
             repair,
+            fencing: fences.then(|| Fencing::start(cluster)).transpose()?,
             recipient: recipient
                 .context("the key file names no recipient")?
                 .to_owned(),
@@ -66,7 +71,11 @@ impl<'a> Operator<'a> {
         let nodes = if self.cluster.lab().nodes().is_empty() {
             String::new()
         } else {
-            let sections = self.cluster.node_sections("controlPlane: none");
+            let mut fields = vec!["controlPlane: none".to_owned()];
+            if self.fencing.is_some() {
+                fields.push(Fencing::field(Duration::from_mins(1)));
+            }
+            let sections = self.cluster.node_sections(&fields.join(", "));
             format!("{sections}    kubelet: {{config: {{logging: {{verbosity: {verbosity}}}}}}}\n")
         };
         format!(
@@ -74,6 +83,16 @@ impl<'a> Operator<'a> {
              backup: {{recipients: [{}], targets: {{share: {{directory: {share}}}}}}}\n",
             self.recipient
         )
+    }
+
+    /// Deploys a StatefulSet, loses its Pod's node, and boots the node once it is fenced.
+    pub(crate) fn survive_node_loss(&self, loss: NodeLoss) -> Result<()> {
+        let fencing = self.fencing.as_ref().context("the nodes have no BMCs")?;
+        // A recovery may have replaced a member's disk.
+        fencing.configure("")?;
+        let writer = StatefulWriter::deploy(self.cluster)?;
+        fencing.survive(&writer, loss)?;
+        writer.delete()
     }
 
     /// Waits until the backup covers every write so far, and returns the revision of the last.

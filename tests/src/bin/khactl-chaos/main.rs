@@ -126,7 +126,7 @@ fn main() -> Result<ExitCode> {
     options.manual_reboots = true;
     options.disks = true;
     let cluster = Cluster::boot_lab("chaos", &bundle, options);
-    let operator = Operator::new(&cluster, repair)?;
+    let operator = Operator::new(&cluster, repair, kinds.contains(&Kind::Fencing))?;
     cluster.form_from(&operator.spec(0));
     cluster.join_nodes();
     if arguments.nodes > 0 {

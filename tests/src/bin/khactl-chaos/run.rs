@@ -101,6 +101,12 @@ impl<'a> Run<'a> {
                 .survive_node_fault(node, fault)
                 .with_context(|| format!("{fault:?} on {node}"))?;
         }
+        if let Some(loss) = round.node_loss {
+            self.report.add(&format!("fenced nodes: {loss:?}"), 1);
+            self.operator
+                .survive_node_loss(loss)
+                .with_context(|| format!("fencing after {loss:?}"))?;
+        }
         let command = round
             .command
             .map(|(host, command)| self.operator.start(&names[host], command));

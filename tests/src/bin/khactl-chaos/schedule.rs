@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use khactl_tests::NodeFault;
+use khactl_tests::{NodeFault, NodeLoss};
 
 /// A round's faults last from 1 s up to this, which is longer than every timeout that detects one.
 const HOLD_SECONDS_MAX: usize = 25;
@@ -65,10 +65,12 @@ pub(crate) enum Kind {
     NodeState,
     /// A node's packet filter is flushed, VXLAN is blocked, or its path MTU shrinks
     NodeNetwork,
+    /// The node of a StatefulSet's Pod loses power, is cut off or is suspended, until khactl fences it
+    Fencing,
 }
 
 impl Kind {
-    pub(crate) const OF_NODES: [Self; 2] = [Self::NodeState, Self::NodeNetwork];
+    pub(crate) const OF_NODES: [Self; 3] = [Self::NodeState, Self::NodeNetwork, Self::Fencing];
 }
 
 /// What a host stores.
@@ -188,6 +190,8 @@ pub(crate) struct Round {
     pub(crate) recovery: Option<Recovery>,
     /// By the node's index. Such a round has nothing else either.
     pub(crate) node_fault: Option<(usize, NodeFault)>,
+    /// It strikes the node of a StatefulSet's Pod, also in a round of its own.
+    pub(crate) node_loss: Option<NodeLoss>,
 }
 
 /// The source of rounds. `dice(n)` returns a number below `n`.
@@ -205,6 +209,12 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             return self.round_of_members(self.kinds.len() - of_nodes.len());
         }
         let fault = match self.pick(&of_nodes) {
+            Kind::Fencing => {
+                return Round {
+                    node_loss: Some(self.pick(&NodeLoss::ALL)),
+                    ..Round::default()
+                };
+            }
             Kind::NodeState => self.pick(&NodeFault::OF_STATE),
             _ => self.pick(&NodeFault::OF_NETWORK),
         };
@@ -344,7 +354,8 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             | Kind::Reboot
             | Kind::Recovery
             | Kind::NodeState
-            | Kind::NodeNetwork => {
+            | Kind::NodeNetwork
+            | Kind::Fencing => {
                 return None;
             }
         })
@@ -516,6 +527,22 @@ mod tests {
             met.len(),
             2 * (NodeFault::OF_STATE.len() + NodeFault::OF_NETWORK.len())
         );
+    }
+
+    #[test]
+    fn every_loss_of_a_node_occurs_in_a_round_of_its_own() {
+        let all = rounds(3, 3, Kind::value_variants());
+        for loss in NodeLoss::ALL {
+            let alone = Round {
+                node_loss: Some(loss),
+                ..Round::default()
+            };
+            assert!(all.contains(&alone));
+            assert!(
+                all.iter()
+                    .all(|round| round.node_loss != Some(loss) || *round == alone)
+            );
+        }
     }
 
     #[test]
