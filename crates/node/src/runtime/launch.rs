@@ -9,12 +9,12 @@ use khactl_host::network;
 use khactl_host::process::{ProcessName, ProcessSpec};
 use khactl_model::nodes::{Desired, NodeConfig};
 
-use crate::bundle;
 use crate::config::Config;
 use crate::credentials::KUBERNETES_CA;
 use crate::error::{self, Context, NodeError, Result};
 use crate::render::{self, Platform};
 use crate::state::Membership;
+use crate::{bundle, proxy, registries};
 
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -30,18 +30,30 @@ pub(super) fn containerd(
     desired: &Desired,
     current: &NodeConfig,
     manifest: &Manifest,
+    drop_ins: &[crate::drop_ins::File],
 ) -> Launch {
     let pause = manifest
         .programs
         .get(PAUSE_IMAGE)
         .map_or(&current.pause_image, |entry| &entry.version);
-    let text = render::containerd(config, platform, pause, desired.network.is_some());
+    let directories = crate::chaining::Directories::of(config, desired, current);
+    let mut text = render::containerd(config, platform, pause, directories);
+    text.push_str(&registries::logins(desired));
+    let text = crate::drop_ins::merge(text, current.containerd.as_ref(), drop_ins);
+    let variables = proxy::variables(desired, |name| std::env::var(name).ok());
     let args = vec![format!(
         "--config={}",
         config.data("containerd.toml").display()
     )];
     Launch {
-        spec: spec(config, ProcessName::Containerd, current, args, &text),
+        spec: spec(
+            config,
+            ProcessName::Containerd,
+            current,
+            args,
+            variables,
+            &text,
+        ),
         files: vec![("containerd.toml", text)],
     }
 }
@@ -81,12 +93,13 @@ pub(super) fn kubelet(
     let protected = khactl_plan::nodes::protection::apply(current, host);
     let text = format!("{:#}\n", render::kubelet(config, platform, &protected));
     let kubeconfig = format!("{:#}\n", render::kubeconfig(config, &desired.api_server));
-    let args = vec![
+    let mut args = vec![
         format!("--config={}", config.data("kubelet.yaml").display()),
         format!("--kubeconfig={}", config.data("kubelet.conf").display()),
         format!("--hostname-override={}", membership.name),
         format!("--node-ip={}", ips.join(",")),
     ];
+    args.extend_from_slice(&current.kubelet_args);
     // A kubelet registers only when it starts, and its Node may be missing after a restore or another join.
     let registration = (
         desired.trust.restored_at_ms,
@@ -94,7 +107,14 @@ pub(super) fn kubelet(
         membership.token_id.as_deref().unwrap_or_default(),
     );
     let inputs = format!("{text}{kubeconfig}{ca}{pem}{registration:?}");
-    let mut spec = spec(config, ProcessName::Kubelet, current, args, &inputs);
+    let mut spec = spec(
+        config,
+        ProcessName::Kubelet,
+        current,
+        args,
+        Vec::new(),
+        &inputs,
+    );
     // Not in the digest: the leader changes the taints of a registered Node.
     if !desired.taints.is_empty() {
         spec.args.push(format!(
@@ -112,20 +132,17 @@ pub(super) fn kubelet(
     })
 }
 
-/// A change of the bundle, `args` or `inputs` restarts the process.
+/// A change of the bundle, `args`, `variables` or `inputs` restarts the process.
 fn spec(
     config: &Config,
     name: ProcessName,
     current: &NodeConfig,
     args: Vec<String>,
+    variables: Vec<(String, String)>,
     inputs: &str,
 ) -> ProcessSpec<ProcessName> {
     let mut env = vec![("PATH".to_owned(), path_variable(config))];
-    if name == ProcessName::Containerd {
-        for key in ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"] {
-            env.extend(std::env::var(key).ok().map(|value| (key.to_owned(), value)));
-        }
-    }
+    env.extend(variables);
     ProcessSpec {
         name,
         program: bundle::directory(config, &current.bundle_digest).join(name.as_str()),
