@@ -23,6 +23,7 @@ mod release;
 mod source;
 mod staging;
 mod store;
+mod transfers;
 
 pub use access::Access;
 pub use create::{BundleOptions, Contents, Created, create};
@@ -32,3 +33,4 @@ pub use manifest::{BinaryEntry, MANIFEST, MANIFEST_BYTES_MAX, Manifest, host_arc
 pub use source::Source;
 pub use staging::Staging;
 pub use store::{FETCHED, Imported, Store, install};
+pub use transfers::Transfers;

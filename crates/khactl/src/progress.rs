@@ -173,6 +173,7 @@ mod tests {
             state: state.into(),
             text: text.into(),
             resumed,
+            advanced: false,
         }
     }
 

@@ -20,15 +20,19 @@ pub struct Caller {
     pub restored_at_ms: i64,
     /// The remote address; `None` on the Unix socket.
     pub address: Option<SocketAddr>,
+    /// See [`khactl_proto::TIMED_CLIENT`].
+    pub has_timeout: bool,
 }
 
 /// The caller of a request; anonymous if the transport attached none.
 pub fn caller<T>(request: &Request<T>) -> Caller {
-    request
-        .extensions()
-        .get::<Caller>()
-        .cloned()
-        .unwrap_or_default()
+    let agent = request.metadata().get("user-agent");
+    let timed = khactl_proto::TIMED_CLIENT.as_bytes();
+    let known = request.extensions().get::<Caller>().cloned();
+    Caller {
+        has_timeout: agent.is_some_and(|agent| agent.as_bytes().starts_with(timed)),
+        ..known.unwrap_or_default()
+    }
 }
 
 /// The role of a request's caller.
@@ -88,6 +92,7 @@ mod tests {
             local: false,
             key_pin: None,
             address: None,
+            has_timeout: false,
         });
 
         assert!(require_host(&request).is_err());

@@ -275,6 +275,7 @@ async fn authenticate(
         local: false,
         key_pin,
         address: Some(peer),
+        has_timeout: false,
     };
     // Sending fails only during shutdown, which drops the connection.
     let _ = ready

@@ -193,6 +193,7 @@ async fn accept(listener: UnixListener, ready: mpsc::Sender<Connection<UnixStrea
             local: true,
             key_pin: None,
             address: None,
+            has_timeout: false,
         };
         // Sending fails only during shutdown, which drops the connection.
         let _ = ready.send(Connection::new(stream, caller, permit)).await;

@@ -182,6 +182,11 @@ async fn fetch(node: &Node, channel: Channel, wanted: &str) -> Result<()> {
                 chunk.ok_or_else(|| error::failed(FETCH, format!("{name} is incomplete")))?;
             file.write_all(&chunk.data).await.context(FETCH)?;
             offset += chunk.data.len() as u64;
+            let transfers = &node.transfers;
+            if transfers.send_if_modified(|all| all.advance(&staging, name, offset)) {
+                // The error of an earlier attempt no longer applies.
+                node.set_error("bundle", None);
+            }
         }
         file.flush().await.context(FETCH)?;
     }

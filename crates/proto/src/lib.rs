@@ -9,6 +9,11 @@ mod refusal;
 pub use error::Error;
 pub use refusal::{refusal, status};
 
+/// The user agent of a client that ends every command at its own timeout, so that khad needs no limit for a step.
+pub const TIMED_CLIENT: &str = "khactl-with-timeout";
+/// How long khad follows one step for any other client, or for one that has gone.
+pub const STEP_TIMEOUT: std::time::Duration = std::time::Duration::from_mins(10);
+
 /// khactl's own messages and services (`/proto/khactl/v1`).
 #[allow(unreachable_pub, clippy::pedantic, reason = "generated code")]
 pub mod v1 {

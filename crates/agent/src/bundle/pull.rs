@@ -106,7 +106,7 @@ async fn ensure_bundles(
         .chain(upgrade.and(RequiredBundle::of_upgrade(state)))
     {
         if wanted.manifest().await.is_none() {
-            fetch(&member.cluster, &wanted).await?;
+            fetch(member, &wanted, &member.views.bundle_problem).await?;
             tracing::info!(directory = %wanted.directory.display(), "the bundle is available");
             member.wakeups.host.notify_one();
         }
@@ -174,7 +174,7 @@ async fn ensure_node_bundle(
 ) -> Result<(), AgentError> {
     let directory = &wanted.directory;
     if wanted.manifest().await.is_none() {
-        fetch(&member.cluster, wanted).await?;
+        fetch(member, wanted, &member.views.node_bundle_advisory).await?;
         tracing::info!(directory = %directory.display(), "the node bundle is available");
     }
     nodes::verify(directory, digests)
@@ -219,8 +219,20 @@ fn publish_problem(view: &watch::Sender<Option<Problem>>, problem: Option<Proble
     });
 }
 
-/// Tries each member in turn, starting with the leader, which is the most likely to have the bundle.
-async fn fetch(cluster: &Cluster, wanted: &RequiredBundle) -> Result<(), AgentError> {
+/// Tries each member in turn, starting with the leader, which is the most likely to have the bundle. Progress clears `failure`, the error of
+/// an earlier attempt.
+async fn fetch(
+    member: &Member,
+    wanted: &RequiredBundle,
+    failure: &watch::Sender<Option<Problem>>,
+) -> Result<(), AgentError> {
+    let cluster = &member.cluster;
+    let received = |staging: &Staging, binary: &str, offset: u64| {
+        let transfers = &member.views.transfers;
+        if transfers.send_if_modified(|all| all.advance(staging, binary, offset)) {
+            publish_problem(failure, None);
+        }
+    };
     if let Some(why) = write_blocker(&wanted.directory) {
         let cause = format!("{} does not exist, and {why}", wanted.directory.display());
         return Err(AgentError::new(
@@ -263,7 +275,7 @@ async fn fetch(cluster: &Cluster, wanted: &RequiredBundle) -> Result<(), AgentEr
     members.sort_by_key(|(_, address)| Some(*address) != leader);
     let mut why = Vec::new();
     for (name, address) in &members {
-        match fetch_from(cluster, wanted, *address).await {
+        match fetch_from(cluster, wanted, *address, &received).await {
             Ok(()) => return Ok(()),
             Err(reason) => why.push(format!("{name}: {reason}")),
         }
@@ -286,6 +298,7 @@ async fn fetch_from(
     cluster: &Cluster,
     wanted: &RequiredBundle,
     address: SocketAddr,
+    received: &impl Fn(&Staging, &str, u64),
 ) -> Result<(), String> {
     // Use a separate connection: a 130 MB binary would delay Raft heartbeats on the shared one.
     let channel = cluster.peers.dedicated_channel(address);
@@ -315,7 +328,7 @@ async fn fetch_from(
         .map_err(|error| chain(&error))?;
     let (staging, _load) = (Arc::new(staging), cluster.own_load.begin());
     for binary in manifest.programs.keys() {
-        pull(&mut client, &staging, binary).await?;
+        pull(&mut client, &staging, binary, received).await?;
         let (verifying, name) = (Arc::clone(&staging), binary.clone());
         blocking(move || verifying.verify(&name)).await?;
     }
@@ -328,6 +341,7 @@ async fn pull(
     client: &mut BundleClient<Channel>,
     staging: &Staging,
     binary: &str,
+    received: &impl Fn(&Staging, &str, u64),
 ) -> Result<(), String> {
     let size = staging
         .manifest()
@@ -360,6 +374,7 @@ async fn pull(
             })?;
         offset += chunk.data.len() as u64;
         file = blocking(move || append(file, &chunk.data, offset)).await?;
+        received(staging, binary, offset);
     }
     Ok(())
 }

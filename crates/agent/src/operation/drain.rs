@@ -5,7 +5,7 @@ use khactl_model::state::TurnCommand;
 use khactl_proto::v1;
 use std::time::Duration;
 
-use super::progress::{Progress, STEP_TIMEOUT, WAITING_EVERY};
+use super::progress::{Progress, WAITING_EVERY};
 use super::{LOG_TIMEOUT, ProgressSender, caught_up};
 use crate::error::AgentError;
 use crate::reconcile::workloads::drains::{self, DrainTimer, RETRY_INTERVAL};
@@ -109,7 +109,7 @@ pub(super) async fn await_drained(
 ) -> Result<Vec<String>, AgentError> {
     let context = format!("drain {name}");
     caught_up(&member.cluster, &context, LOG_TIMEOUT).await?;
-    let deadline = khactl_sys::clock::boottime() + STEP_TIMEOUT;
+    let began = khactl_sys::clock::boottime();
     let advice = format!(
         "fix the cause and run the command again; the drain continues until `khactl maintenance end {name}`"
     );
@@ -145,7 +145,7 @@ pub(super) async fn await_drained(
         let cause = remaining.overdue.or(remaining.refusal);
         let cause = cause.unwrap_or_else(|| "some of its Pods have not terminated".to_owned());
         let now = khactl_sys::clock::boottime();
-        if now >= deadline {
+        if progress.has_timed_out(began, now) {
             return Err(AgentError::new(codes::STEP_TIMED_OUT, context, cause, advice).timed_out());
         }
         if now >= report_at {

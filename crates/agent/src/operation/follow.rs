@@ -186,6 +186,10 @@ impl<'a> Follower<'a> {
         }
         let mut applied = self.member.cluster.raft.applied();
         let mut deadline = StepDeadline::new(step);
+        let mut shown = String::new();
+        let mut fetched = || self.member.views.transfers.borrow().since(&mut shown);
+        // An earlier download is no progress of this step.
+        fetched();
         loop {
             let record = self.record()?;
             if self.member.membership.removed().is_some() && record.kind == OperationKind::Leave {
@@ -213,7 +217,9 @@ impl<'a> Follower<'a> {
             if record.paused || (step == API_AT_VIP && !self.member.cluster.state().runs_etcd()) {
                 deadline.extend();
             }
-            if deadline.is_due() {
+            if let Some(text) = deadline.is_due().then(&mut fetched).flatten() {
+                deadline.advance(self.progress, text).await;
+            } else if deadline.is_due() {
                 let status = cluster_status::of_cluster(self.member).await;
                 if has_joined_under_older_leader(&status, &record) {
                     self.unjournaled.store(true, Ordering::Relaxed);

@@ -1,6 +1,7 @@
 //! Streams a command's progress to the operator. Only the leader writes the journal.
 
 use khactl_errors::codes;
+use khactl_proto::STEP_TIMEOUT;
 use khactl_proto::v1::{self, progress::State};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -8,13 +9,15 @@ use std::time::Duration;
 use crate::backup::ProgressText;
 use crate::error::AgentError;
 
-/// How long a command waits for one step before it reports an error. A step can take a minute on slow disks.
-pub(super) const STEP_TIMEOUT: Duration = Duration::from_mins(10);
 /// How often a waiting step reports its reason.
 pub(super) const WAITING_EVERY: Duration = Duration::from_secs(5);
 
 /// The stream of progress lines. A disconnected client does not cancel the command.
-pub(crate) type ProgressSender = tokio::sync::mpsc::Sender<Result<v1::Progress, tonic::Status>>;
+pub(crate) struct ProgressSender {
+    pub lines: tokio::sync::mpsc::Sender<Result<v1::Progress, tonic::Status>>,
+    /// See [`khactl_proto::TIMED_CLIENT`].
+    pub client_has_timeout: bool,
+}
 
 /// The progress of one command.
 pub(super) struct Progress<'a> {
@@ -63,6 +66,12 @@ impl<'a> Progress<'a> {
         self.send(step, State::Waiting, text, false).await;
     }
 
+    /// Whether a wait that began at `since` has to end. While a client with a timeout is connected, that is its decision.
+    pub(super) fn has_timed_out(&self, since: Duration, now: Duration) -> bool {
+        let client_decides = self.sender.client_has_timeout && !self.sender.lines.is_closed();
+        !client_decides && now >= since + STEP_TIMEOUT
+    }
+
     /// Runs `work` as a step, and forwards its latest progress text every second.
     pub(super) async fn during<T>(
         &self,
@@ -93,8 +102,9 @@ impl<'a> Progress<'a> {
             state: state.into(),
             text: text.to_owned(),
             resumed,
+            advanced: false,
         };
-        let _ = self.sender.send(Ok(line)).await;
+        let _ = self.sender.lines.send(Ok(line)).await;
     }
 }
 
@@ -102,7 +112,7 @@ impl<'a> Progress<'a> {
 #[derive(Debug)]
 pub(super) struct StepDeadline<'a> {
     step: &'a str,
-    deadline: Duration,
+    since: Duration,
     reported_at: Duration,
 }
 
@@ -111,14 +121,27 @@ impl<'a> StepDeadline<'a> {
         let now = khactl_sys::clock::boottime();
         Self {
             step,
-            deadline: now + STEP_TIMEOUT,
+            since: now,
             reported_at: now,
         }
     }
 
     /// Restarts the timeout, for a step that is waiting for an operator.
     pub(super) fn extend(&mut self) {
-        self.deadline = khactl_sys::clock::boottime() + STEP_TIMEOUT;
+        self.since = khactl_sys::clock::boottime();
+    }
+
+    /// Reports measurable progress, which restarts this timeout and the client's.
+    pub(super) async fn advance(&mut self, progress: &Progress<'_>, text: String) {
+        *self = Self::new(self.step);
+        let line = v1::Progress {
+            step: self.step.to_owned(),
+            state: State::Waiting.into(),
+            text,
+            resumed: false,
+            advanced: true,
+        };
+        let _ = progress.sender.lines.send(Ok(line)).await;
     }
 
     /// Whether it is time to call [`Self::report`].
@@ -136,7 +159,7 @@ impl<'a> StepDeadline<'a> {
         reason: &str,
     ) -> Result<(), AgentError> {
         self.reported_at = khactl_sys::clock::boottime();
-        if self.reported_at >= self.deadline {
+        if progress.has_timed_out(self.since, self.reported_at) {
             return Err(AgentError::new(
                 codes::STEP_TIMED_OUT,
                 format!("wait for {}", self.step),
@@ -147,5 +170,22 @@ impl<'a> StepDeadline<'a> {
         }
         progress.waiting(self.step, reason).await;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_has_no_limit_while_a_client_with_a_timeout_waits() {
+        for client_has_timeout in [false, true] {
+            let (lines, client) = tokio::sync::mpsc::channel(1);
+            let sender = ProgressSender { lines, client_has_timeout };
+            let after = |now| Progress::new(&sender).has_timed_out(Duration::ZERO, now);
+            assert_eq!(after(STEP_TIMEOUT), !client_has_timeout);
+            drop(client);
+            assert!(after(STEP_TIMEOUT) && !after(STEP_TIMEOUT / 2));
+        }
     }
 }

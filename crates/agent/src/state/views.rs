@@ -26,6 +26,8 @@ pub struct Views {
     pub silent_hosts: watch::Sender<BTreeSet<u64>>,
     /// Why the bundle that the spec names is not on this host yet; none while it is there.
     pub bundle_problem: watch::Sender<Option<Problem>>,
+    /// The progress of its downloads of bundles.
+    pub transfers: watch::Sender<khactl_bundle::Transfers>,
     /// Why this host cannot serve a node bundle.
     pub node_bundle_advisory: watch::Sender<Option<Problem>>,
     /// The directory of the bundle of the upgrade in progress, once this host has verified it.

@@ -314,3 +314,10 @@ fn imported_binaries_are_executable_despite_a_strict_umask() {
         assert_eq!(found.permissions().mode() & 0o7777, expected, "{directory}");
     }
 }
+
+#[test]
+fn a_directory_is_refused_with_what_to_pass_instead() {
+    let dir = tempfile::tempdir().unwrap();
+    let error = refused_file(dir.path(), dir.path()).to_string();
+    assert!(error.contains("`khactl bundle create`"), "{error}");
+}

@@ -11,7 +11,7 @@ use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tower::service_fn;
 
 use crate::failure::Failure;
@@ -34,7 +34,7 @@ pub(super) async fn channel(
 ) -> Result<Channel, Failure> {
     let mut first = Some(dial(&endpoint, Arc::clone(&config)).await?);
     let address = endpoint.clone();
-    Endpoint::from_static("http://khad")
+    super::agent_endpoint()
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .connect_with_connector(service_fn(move |_| {
