@@ -35,6 +35,9 @@ pub struct Observation {
     pub stopped_holders: BTreeSet<String>,
     /// The hosts whose etcd data a comparison or an alarm has put in doubt.
     pub suspect_data: BTreeSet<u64>,
+    /// `None`: it has no results, or an older agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<crate::nodes::NodeProbes>,
 }
 
 /// For how long each has been up without a break; 0 if it is not.

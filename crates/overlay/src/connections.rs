@@ -5,6 +5,7 @@
 
 mod conntrack;
 mod liveness;
+mod lost_nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use khactl_model::nodes::NetworkConfig;
+use khactl_model::spec::AddressPrefix;
 use khactl_netlink::segment::{bare_ack, checksum};
 use khactl_sys::clock::boottime;
 use tokio::sync::watch;
@@ -29,19 +31,33 @@ const PROBE_FOR: Duration = Duration::from_secs(3);
 /// Reading the conntrack table is costly, and a host may be lost for days.
 const IDLE_ROUND: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(mut wanted: watch::Receiver<Option<Network>>) {
+pub(crate) async fn run(wanted: watch::Receiver<Option<Network>>) {
+    let without_lost = |network: Option<&Network>| NetworkConfig {
+        lost: Vec::new(),
+        ..config_of(network)
+    };
+    let servers = follow(wanted.clone(), without_lost, watch_servers);
+    join(servers, follow(wanted, config_of, lost_nodes::run)).await;
+}
+
+/// Restarts `work` whenever the part of the network that it uses changes.
+async fn follow<F: Future<Output = ()>>(
+    mut wanted: watch::Receiver<Option<Network>>,
+    part: fn(Option<&Network>) -> NetworkConfig,
+    work: fn(NetworkConfig) -> F,
+) {
     loop {
-        let config = config_of(wanted.borrow_and_update().as_ref());
+        let config = part(wanted.borrow_and_update().as_ref());
         // A changed peer list must not restart the detection.
         let changed = async {
             wanted
-                .wait_for(|network| config_of(network.as_ref()) != config)
+                .wait_for(|network| part(network.as_ref()) != config)
                 .await
                 .is_ok()
         };
         tokio::select! {
             open = changed => if !open { return; },
-            () = watch_servers(&config) => {}
+            () = work(config.clone()) => {}
         }
     }
 }
@@ -53,7 +69,7 @@ fn config_of(network: Option<&Network>) -> NetworkConfig {
 }
 
 /// Never returns.
-async fn watch_servers(config: &NetworkConfig) {
+async fn watch_servers(config: NetworkConfig) {
     if let Some(service) = config.api_service
         && config.api_servers.len() > 1
     {
@@ -62,7 +78,7 @@ async fn watch_servers(config: &NetworkConfig) {
         for server in &config.api_servers {
             monitors.push(liveness::monitor(*server, &config.api_servers, &sender));
         }
-        join(join_all(monitors), reset(config, service, lost)).await;
+        join(join_all(monitors), reset(&config, service, lost)).await;
     }
     std::future::pending::<()>().await;
 }
@@ -79,7 +95,7 @@ async fn reset(
         clients.retain(|_, deleted| boottime().saturating_sub(*deleted) < PROBE_FOR);
         if !lost.is_empty() {
             let ranges = config.ranges.clone();
-            match tools::blocking(move || conntrack::delete(service, &lost, &ranges)).await {
+            match tools::blocking(move || forget(service, &lost, &ranges)).await {
                 Ok(found) => clients.extend(found.into_iter().map(|client| (client, boottime()))),
                 Err(error) => {
                     tracing::warn!(%error, "cannot read Pods' connections to a lost API server");
@@ -101,6 +117,21 @@ async fn reset(
     }
 }
 
+/// Deletes the entries of connections from `ranges` to `service` that lead to a lost server, and returns their clients.
+fn forget(
+    service: SocketAddr,
+    lost: &BTreeSet<SocketAddr>,
+    ranges: &[AddressPrefix],
+) -> io::Result<Vec<SocketAddr>> {
+    let found = conntrack::list(service.ip(), |entry| {
+        entry.destination == service
+            && lost.contains(&entry.server)
+            && ranges.iter().any(|range| range.contains(entry.client.ip()))
+    })?;
+    conntrack::delete(&found)?;
+    Ok(found.iter().map(|entry| entry.client).collect())
+}
+
 /// It sends whole frames, because a probe through the IP stack would get a conntrack entry that keeps the answer from being translated.
 fn probe(service: SocketAddr, clients: &[SocketAddr], sequence: u32) -> io::Result<()> {
     let mut netlink = Netlink::open()?;
@@ -116,7 +147,7 @@ fn probe(service: SocketAddr, clients: &[SocketAddr], sequence: u32) -> io::Resu
                 [pod.mac, bridge.mac.unwrap_or_default()],
                 service,
                 *client,
-                sequence,
+                &bare_ack(service, *client, sequence),
             );
             rustix::io::write(&socket, &bytes)
                 .map(drop)
@@ -130,7 +161,7 @@ fn probe(service: SocketAddr, clients: &[SocketAddr], sequence: u32) -> io::Resu
 }
 
 /// `macs` is the destination, then the source.
-fn frame(macs: [Mac; 2], from: SocketAddr, to: SocketAddr, sequence: u32) -> Vec<u8> {
+fn frame(macs: [Mac; 2], from: SocketAddr, to: SocketAddr, segment: &[u8]) -> Vec<u8> {
     // The EtherType, and the IP header up to its addresses, for 20 bytes of TCP with a hop limit of 64.
     let (ethertype, start): (u16, &[u8]) = if to.is_ipv4() {
         (0x0800, &[0x45, 0, 0, 40, 0, 0, 0x40, 0, 64, 6, 0, 0][..])
@@ -145,6 +176,6 @@ fn frame(macs: [Mac; 2], from: SocketAddr, to: SocketAddr, sequence: u32) -> Vec
     let mut frame = macs.concat();
     frame.extend(ethertype.to_be_bytes());
     frame.extend(header);
-    frame.extend(bare_ack(from, to, sequence));
+    frame.extend(segment);
     frame
 }

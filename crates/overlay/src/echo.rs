@@ -15,33 +15,42 @@ pub(crate) struct Echo {
     ipv4: bool,
 }
 
+pub(crate) fn socket(ipv4: bool) -> io::Result<OwnedFd> {
+    let (family, protocol) = if ipv4 {
+        (AddressFamily::INET, ipproto::ICMP)
+    } else {
+        (AddressFamily::INET6, ipproto::ICMPV6)
+    };
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    Ok(rustix::net::socket_with(
+        family,
+        SocketType::RAW,
+        flags,
+        Some(protocol),
+    )?)
+}
+
+pub(crate) fn request(ipv4: bool) -> [u8; 8] {
+    let mut request = [if ipv4 { 8 } else { 128 }, 0, 0, 0, b'k', b'h', 0, 0];
+    // The kernel computes the checksum of ICMPv6.
+    if ipv4 {
+        let sum = checksum(&request);
+        request[2..4].copy_from_slice(&sum);
+    }
+    request
+}
+
 impl Echo {
     pub(crate) fn open(host: IpAddr) -> io::Result<Self> {
         let ipv4 = host.is_ipv4();
-        let (family, protocol) = if ipv4 {
-            (AddressFamily::INET, ipproto::ICMP)
-        } else {
-            (AddressFamily::INET6, ipproto::ICMPV6)
-        };
-        let socket = rustix::net::socket_with(
-            family,
-            SocketType::RAW,
-            SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
-            Some(protocol),
-        )?;
+        let socket = socket(ipv4)?;
         // It now receives only from that host.
         rustix::net::connect(&socket, &SocketAddr::new(host, 0))?;
         Ok(Self { socket, ipv4 })
     }
 
     pub(crate) fn send(&self) -> bool {
-        let mut request = [if self.ipv4 { 8 } else { 128 }, 0, 0, 0, b'k', b'h', 0, 0];
-        // The kernel computes the checksum of ICMPv6.
-        if self.ipv4 {
-            let sum = checksum(&request);
-            request[2..4].copy_from_slice(&sum);
-        }
-        rustix::io::write(&self.socket, &request).is_ok()
+        rustix::io::write(&self.socket, &request(self.ipv4)).is_ok()
     }
 
     /// Any message from the host shows that its kernel runs.

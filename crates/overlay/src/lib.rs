@@ -9,6 +9,7 @@ mod echo;
 mod firewall;
 mod host_services;
 mod iptables;
+pub mod kernel_probe;
 mod layout;
 mod netlink;
 mod paths;
@@ -25,6 +26,7 @@ use std::path::PathBuf;
 use khactl_model::nodes::{NetworkConfig, Peer, PeerPath};
 use khactl_model::spec::AddressPrefix;
 use khactl_model::status::Problem;
+use khactl_sys::capture::Instruction;
 use tokio::sync::{Mutex, watch};
 
 pub use cleanup::remove;
@@ -69,7 +71,7 @@ pub struct Health {
     pub paths: Vec<PeerPath>,
 }
 
-/// Sets up, repairs and probes the network, and resets Pods' connections to a lost API server, until the sender of `wanted` is dropped.
+/// Sets up, repairs and probes the network, and resets Pods' connections to a lost host, until the sender of `wanted` is dropped.
 /// Neither that nor `None` changes anything on the host.
 pub async fn run(
     options: Options,
@@ -81,6 +83,16 @@ pub async fn run(
     let repairs = Box::pin(reconcile::run(&options, wanted, &probes, &health));
     let measurements = Box::pin(paths::run(wanted_probes, &health));
     futures::future::join(resets, futures::future::select(repairs, measurements)).await;
+}
+
+/// One instruction of a socket filter. A comparison that holds continues with the next one.
+const fn instruction(code: u16, if_false: u8, value: u32) -> Instruction {
+    Instruction {
+        code,
+        if_true: 0,
+        if_false,
+        value,
+    }
 }
 
 /// The caller or the leader fills in the host.

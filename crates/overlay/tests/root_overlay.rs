@@ -435,6 +435,52 @@ fn a_connection_to_a_lost_api_server_is_reset_once_the_service_has_dropped_it() 
 }
 
 #[test]
+fn connections_to_a_lost_nodes_pods_are_reset_and_a_stale_list_resets_none() {
+    let (switch, [node, failing, _member]) = hosts();
+    let mut wanted = network("10.77.0.", 1);
+    wanted.config.api_servers = vec![SocketAddr::new(ip("10.77.0.3"), 6443)];
+    let agents = [
+        Agent::start(&node, wanted.clone()),
+        Agent::start(&failing, network("10.77.0.", 2)),
+    ];
+    let (client, server) = (agents[0].pod(&node, 1), agents[1].pod(&failing, 2));
+    let _listener = server.enter(|| TcpListener::bind("[::]:80").unwrap());
+    node.sh("nft 'add table ip proxy; add chain ip proxy services { type nat hook prerouting priority -100; }; \
+             add rule ip proxy services ip daddr 10.96.0.9 dnat to 10.244.2.2'");
+    let connections = ["10.244.2.2", "fd00:244:0:2::2", "10.96.0.9"]
+        .map(|address| client.connect(SocketAddr::new(ip(address), 80)));
+
+    failing.sh(
+        "nft 'add table ip test; add chain ip test input { type filter hook input priority 0; }; \
+                add rule ip test input ip daddr 10.244.2.1 icmp type echo-request drop; \
+                add rule ip test input tcp dport 10250 counter'",
+    );
+    wanted.config.lost = vec![wanted.peers[1].clone()];
+    agents[0].wanted.send_replace(Some(wanted.clone()));
+    until("the listed node is probed", || {
+        !failing.sh("nft list table ip test").contains("packets 0 ")
+    });
+    client.send(&server, "10.244.2.2");
+    for connection in &connections {
+        assert!(connection.take_error().unwrap().is_none());
+    }
+
+    switch.sh("ip link set port2 down");
+    // Another list starts the probes again.
+    wanted.config.lost.push(wanted.peers[2].clone());
+    agents[0].wanted.send_replace(Some(wanted));
+    for connection in &connections {
+        until("the reset", || {
+            let error = connection.take_error().unwrap();
+            error.is_some_and(|error| error.kind() == ErrorKind::ConnectionReset)
+        });
+    }
+    for agent in agents {
+        agent.stop();
+    }
+}
+
+#[test]
 fn preflight_names_conflicts_and_a_reset_leaves_another_kubelets_rules() {
     let (_switch, [own, foreign, _]) = hosts();
     let directory = tempfile::tempdir().unwrap();

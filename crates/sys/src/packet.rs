@@ -39,7 +39,8 @@ fn unbound() -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(raw) })
 }
 
-fn attach(socket: &OwnedFd, filter: &[Instruction]) -> io::Result<()> {
+/// Makes any kind of socket receive only what `filter` accepts.
+pub fn attach(socket: &OwnedFd, filter: &[Instruction]) -> io::Result<()> {
     let mut program: Vec<libc::sock_filter> = filter
         .iter()
         .map(|instruction| libc::sock_filter {

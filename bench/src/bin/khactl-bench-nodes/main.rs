@@ -1,6 +1,9 @@
-//! `make bench-nodes`: a node's join, its idle agent, a Pod's watch over a lost host, and the leader of many nodes.
+//! `make bench-nodes`: a node's join, its idle agent, what applications see of a lost host, and the leader of many nodes.
 
+mod fencing;
+mod outage;
 mod simulated;
+mod vip_service;
 
 use std::thread;
 use std::time::Duration;
@@ -16,11 +19,17 @@ const MANY_NODES: &str = "    controllerManager: {extraArgs: {node-monitor-grace
   network: {podCidr: 10.128.0.0/11}
 ";
 
+/// The name of a measurement with real nodes, and the function that repeats it and prints its rows.
+type Part<'a> = (&'a str, &'a dyn Fn(usize) -> Result<()>);
+
 #[derive(Debug, Parser)]
 struct Arguments {
     /// How often a host is lost; 0 skips the measurements with real nodes
     #[arg(long, default_value_t = 6)]
     rounds: usize,
+    /// Run only this measurement with real nodes, such as node-outage
+    #[arg(long)]
+    only: Option<String>,
     /// The number of simulated node agents; 0 skips them
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(..=4096))]
     agents: u16,
@@ -33,10 +42,30 @@ fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let idle = Duration::from_secs(arguments.idle_seconds);
     println!("| Measurement | Samples | Median | Worst | Goal |\n|---|---|---|---|---|");
-    if arguments.rounds > 0 {
-        real_nodes(arguments.rounds, idle)?;
+    let parts: &[Part<'_>] = &[
+        ("agent", &|rounds| real_nodes(rounds, idle)),
+        ("node-outage", &outage::of_a_node),
+        ("member-outage", &outage::of_a_member),
+        ("vip-service", &vip_service::measure),
+        ("fencing", &|rounds| {
+            let what = "A StatefulSet's Pod runs elsewhere, with fencing";
+            row(what, fencing::measure(rounds)?, 30.0, "s");
+            Ok(())
+        }),
+    ];
+    let names: Vec<&str> = parts.iter().map(|(name, _)| *name).collect();
+    let only = arguments.only.as_deref();
+    ensure!(
+        only.is_none_or(|name| names.contains(&name)),
+        "--only takes one of {}",
+        names.join(", ")
+    );
+    for (name, run) in parts {
+        if arguments.rounds > 0 && only.is_none_or(|only| only == *name) {
+            run(arguments.rounds)?;
+        }
     }
-    if arguments.agents > 0 {
+    if arguments.agents > 0 && only.is_none() {
         many_nodes(arguments.agents, idle)?;
     }
     Ok(())
@@ -127,7 +156,7 @@ fn many_nodes(count: u16, idle: Duration) -> Result<()> {
     row(
         &format!("{count} agents: the leader's CPU"),
         vec![cpu],
-        10.0,
+        15.0,
         "% of a core",
     );
     row(&format!("{count} agents: `status`"), times, 1.0, "s");

@@ -37,15 +37,12 @@ pub(crate) fn start(cluster: &Cluster, count: u16) -> Result<Agents> {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
-    // An agent joins from its own address.
+    // An agent joins from its own address, where the client's kernel also answers the members' probes.
     cluster.sh("client", "ip route add local 10.78.0.0/16 dev lo");
-    cluster.sh(
-        "cp1",
-        &format!(
-            "ip route add 10.78.0.0/16 via {}",
-            cluster.lab().client().address()
-        ),
-    );
+    let client = cluster.lab().client().address();
+    for member in cluster.names() {
+        cluster.sh(&member, &format!("ip route add 10.78.0.0/16 via {client}"));
+    }
     // The runtime's threads inherit the network namespace.
     cluster.inside("client", || {
         let runtime = Builder::new_multi_thread()
@@ -87,7 +84,6 @@ pub(crate) fn start(cluster: &Cluster, count: u16) -> Result<Agents> {
                 );
             }
         }
-        cluster.sh("cp1", "ip route del 10.78.0.0/16");
         cluster.step(&format!("{count} agents are enrolled"));
         Ok(Agents {
             _runtime: runtime,

@@ -1,10 +1,11 @@
-//! Measures this host and its links, and assesses the observations of all members (`khactl_plan::health`). Nothing here waits for the
+//! Measures this host, its links and the nodes, and assesses the observations of all members (`khactl_plan::health`). Nothing here waits for the
 //! leader or for the disk.
 
 mod disk;
 mod gateway;
 mod links;
 mod moves;
+mod nodes;
 mod observer;
 pub(crate) mod step_down;
 
@@ -32,6 +33,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
         tokio::select! {
             () = assess(&agent, &member) => {}
             () = links::run(&member) => {}
+            () = Box::pin(nodes::run(&member)) => {}
             () = gateway::run(&member) => {}
             () = moves::run(&agent, &member) => {}
             () = stopping => {}
@@ -53,9 +55,14 @@ async fn assess(agent: &Agent, member: &Member) {
     loop {
         let hurried = is_hurried(member) || member.health.current().is_pending;
         let due = time::next_tick_at(if hurried { HURRIED } else { INTERVAL });
-        time::pause(due.saturating_sub(monotonic())).await;
+        let has_news = tokio::select! {
+            () = time::pause(due.saturating_sub(monotonic())) => false,
+            () = member.health.reassess.notified() => true,
+        };
         let now_ms = time::boot_ms();
-        cpu.succeed(monotonic().saturating_sub(due).as_micros(), now_ms);
+        if !has_news {
+            cpu.succeed(monotonic().saturating_sub(due).as_micros(), now_ms);
+        }
         let state = member.cluster.state();
         let Some(spec) = current
             .of(&state)
@@ -68,6 +75,9 @@ async fn assess(agent: &Agent, member: &Member) {
         own.cpu = Some(cpu.timing(now_ms));
         let health = Arc::new(assessor.assess(&state, &spec, member.health.observe(own), now_ms));
         let before = member.health.assessment.send_replace(Arc::clone(&health));
+        if has_news {
+            member.health.news.send_replace(());
+        }
         let own_id = member.cluster.record.host_id;
         let changed = faults(&before) != faults(&health);
         if changed {

@@ -2,12 +2,14 @@
 
 use khactl_model::health::{GatewayFact, Observation};
 use khactl_plan::health::{FRESH_MS, Health, Observations, Samples};
+use khactl_plan::nodes::lost::Probes;
 use khactl_proto::v1;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
-/// Several times the size of an observation of seven hosts.
+/// An observation of seven hosts, with the longest list of silent nodes, fits.
 const OBSERVATION_BYTES_MAX: usize = 32 * 1024;
 
 #[derive(Debug, Default)]
@@ -15,6 +17,10 @@ pub struct HealthView {
     measurements: Mutex<Measurements>,
     heard: Mutex<BTreeMap<u64, Heard>>,
     pub assessment: watch::Sender<Arc<Health>>,
+    /// Requests an observation and an assessment at once, because a member has lost or regained a node.
+    pub reassess: Notify,
+    /// Changes after such an observation, which the peers then get at once.
+    pub news: watch::Sender<()>,
 }
 
 /// Each probe writes its own field. Times are milliseconds of CLOCK_BOOTTIME.
@@ -25,6 +31,7 @@ pub struct Measurements {
     pub disk: Option<Samples>,
     pub api: Samples,
     pub gateway: Option<GatewayFact>,
+    pub nodes: Probes,
     /// The holder that has stopped accepting connections to the VIP, and since when.
     pub vip_failing: Option<(u64, u64)>,
     /// The last holder identity of each controller that was stopped because this host is impaired.
@@ -138,6 +145,12 @@ impl HealthView {
                 && (observation.host_id, observation.made_ms)
                     == (observed.host_id, observed.made_ms)
             {
+                let known = heard
+                    .get(&observed.host_id)
+                    .map(|known| &*known.observation);
+                if !silent_nodes(known).eq(silent_nodes(Some(&observation))) {
+                    self.reassess.notify_one();
+                }
                 let entry = Heard {
                     observation: Arc::new(observation),
                     json: observed.json,
@@ -149,6 +162,11 @@ impl HealthView {
     }
 }
 
+fn silent_nodes(observation: Option<&Observation>) -> impl Iterator<Item = &IpAddr> {
+    let probes = observation.and_then(|observation| observation.nodes.as_ref());
+    probes.into_iter().flat_map(|probes| probes.silent.keys())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,6 +176,33 @@ mod tests {
             host_id,
             made_ms,
             ..Observation::default()
+        }
+    }
+
+    #[test]
+    fn the_longest_list_of_silent_nodes_is_accepted_and_assessed_at_once() {
+        use futures::FutureExt as _;
+        use khactl_model::health::LinkFact;
+        use khactl_model::nodes::{NodeProbes, Silence};
+
+        let silence = Silence {
+            for_ms: 9_999_999_999,
+            answered_before: false,
+        };
+        let address = |index| IpAddr::from((u128::MAX - index as u128).to_be_bytes());
+        let silent = (0..NodeProbes::LISTED_MAX).map(|index| (address(index), silence));
+        let [first, second] = [(); 2].map(|()| HealthView::default());
+        for (made_ms, is_news) in [(1_000, true), (1_500, false)] {
+            first.observe(Observation {
+                links: (2..=7).map(|id| (id, LinkFact::default())).collect(),
+                nodes: Some(NodeProbes {
+                    silent: silent.clone().collect(),
+                    ..NodeProbes::default()
+                }),
+                ..made(1, made_ms)
+            });
+            second.learn(first.for_peer(2, made_ms), 2, made_ms);
+            assert_eq!(second.reassess.notified().now_or_never().is_some(), is_news);
         }
     }
 

@@ -79,14 +79,15 @@ pub(super) fn objects(
 
 /// A preference, so that it never blocks scheduling. It counts only Pods of the same template: the old Pods of a rollout would
 /// push all new ones onto the other node.
-fn spread(template: &mut Value) {
+pub(super) fn spread(template: &mut Value) {
+    let app = template["metadata"]["labels"]["k8s-app"].clone();
     let revision = hash(template);
     template["metadata"]["labels"][TEMPLATE] = revision.as_str().into();
     template["spec"]["topologySpreadConstraints"] = json!([{
         "maxSkew": 1,
         "topologyKey": "kubernetes.io/hostname",
         "whenUnsatisfiable": "ScheduleAnyway",
-        "labelSelector": {"matchLabels": {"k8s-app": "kube-dns", TEMPLATE: revision}},
+        "labelSelector": {"matchLabels": {"k8s-app": app, TEMPLATE: revision}},
     }]);
 }
 

@@ -1,4 +1,4 @@
-//! `spec.failover`: whether khactl moves roles and traffic away from a host that works only in part.
+//! `spec.failover`: whether khactl moves roles and traffic away from a host that works only in part, or is lost.
 
 use serde::Serialize;
 
@@ -14,6 +14,22 @@ pub struct FailoverSpec {
     /// What khactl does about a host whose network, disk or CPU is slow, lossy or stuck. `avoid` moves the VIP, the leaderships and
     /// traffic away from it, from feature level 3 on. `report` only reports it, and requires feature level 3.
     pub impaired_hosts: ImpairedHosts,
+    /// What khactl does about a node that no member reaches. `withdraw` takes its Pods out of their Services and resets connections to
+    /// them, from feature level 3 on; it also keeps new Pods off a node whose pod network is down. `report` only reports it, and
+    /// requires feature level 3.
+    pub lost_nodes: LostNodes,
+}
+
+/// `spec.failover.lostNodes`
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub enum LostNodes {
+    /// Take a lost node's Pods out of their Services, from feature level 3 on.
+    #[default]
+    Withdraw,
+    /// Report lost nodes, and leave their Pods to Kubernetes.
+    Report,
 }
 
 /// `spec.failover.impairedHosts`
@@ -29,7 +45,7 @@ pub enum ImpairedHosts {
 }
 
 pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> FailoverSpec {
-    let failover = r.section(spec, "failover", &["impairedHosts"]);
+    let failover = r.section(spec, "failover", &["impairedHosts", "lostNodes"]);
     let policies = [
         ("avoid", ImpairedHosts::Avoid),
         ("report", ImpairedHosts::Report),
@@ -37,8 +53,16 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> FailoverSpec {
     let impaired_hosts = r.optional(&failover, "impairedHosts", |scalar| {
         scalars::word(scalar, &policies, "a policy for impaired hosts")
     });
+    let policies = [
+        ("withdraw", LostNodes::Withdraw),
+        ("report", LostNodes::Report),
+    ];
+    let lost_nodes = r.optional(&failover, "lostNodes", |scalar| {
+        scalars::word(scalar, &policies, "a policy for lost nodes")
+    });
     FailoverSpec {
         impaired_hosts: impaired_hosts.unwrap_or_default(),
+        lost_nodes: lost_nodes.unwrap_or_default(),
     }
 }
 
@@ -55,10 +79,11 @@ mod tests {
     }
 
     #[test]
-    fn avoid_is_the_default_and_is_not_stored() {
-        for failover in ["", "{}", "{impairedHosts: avoid}"] {
+    fn the_defaults_act_and_are_not_stored() {
+        for failover in ["", "{}", "{impairedHosts: avoid, lostNodes: withdraw}"] {
             let spec = parse(failover).unwrap();
             assert_eq!(spec.failover.impaired_hosts, ImpairedHosts::Avoid);
+            assert_eq!(spec.failover.lost_nodes, LostNodes::Withdraw);
             assert!(!spec.to_yaml().contains("failover"), "{}", spec.to_yaml());
         }
     }
@@ -68,11 +93,16 @@ mod tests {
         let stored = parse("{impairedHosts: report}").unwrap().to_yaml();
         let spec = ClusterSpec::parse(&stored).unwrap();
         assert_eq!(spec.failover.impaired_hosts, ImpairedHosts::Report);
+        let stored = parse("{lostNodes: report}").unwrap().to_yaml();
+        let spec = ClusterSpec::parse(&stored).unwrap();
+        assert_eq!(spec.failover.lost_nodes, LostNodes::Report);
     }
 
     #[test]
     fn an_unknown_policy_is_refused_with_the_valid_ones() {
         let refusal = parse("{impairedHosts: evict}").unwrap_err().to_string();
         assert!(refusal.contains("Write one of avoid, report."), "{refusal}");
+        let refusal = parse("{lostNodes: evict}").unwrap_err().to_string();
+        assert!(refusal.contains("one of withdraw, report."), "{refusal}");
     }
 }

@@ -1,10 +1,8 @@
-//! Deletes conntrack entries through netlink.
+//! Lists and deletes conntrack entries through netlink.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use khactl_model::spec::AddressPrefix;
 use khactl_netlink::channel::Channel;
 use khactl_netlink::message::{ACK, DUMP, Message, NESTED, find};
 
@@ -21,44 +19,61 @@ const CTA_TUPLE_PROTO: u16 = 2;
 const CTA_IP_V4_SRC: u16 = 1;
 const CTA_IP_V6_SRC: u16 = 3;
 const CTA_PROTO_SRC_PORT: u16 = 2;
+const CTA_PROTO_NUM: u16 = 1;
+const TCP: u8 = 6;
 
-/// Deletes the entries of connections from `ranges` to `service` that lead to a lost server, and returns their clients.
-pub(super) fn delete(
-    service: SocketAddr,
-    lost: &BTreeSet<SocketAddr>,
-    ranges: &[AddressPrefix],
-) -> io::Result<Vec<SocketAddr>> {
-    let header = [family(service.ip()), 0, 0, 0];
-    let select = |entry: &[u8]| -> Option<(SocketAddr, Message)> {
+/// The entry of a TCP connection.
+pub(super) struct Connection {
+    pub(super) client: SocketAddr,
+    /// What the client has connected to, such as a Service.
+    pub(super) destination: SocketAddr,
+    /// Where the connection leads after translation.
+    pub(super) server: SocketAddr,
+    /// The kernel's form of the first two, which identifies the entry.
+    tuple: Vec<u8>,
+}
+
+/// The selected entries in the IP family of `address`.
+pub(super) fn list(
+    address: IpAddr,
+    select: impl Fn(&Connection) -> bool,
+) -> io::Result<Vec<Connection>> {
+    let header = [family(address), 0, 0, 0];
+    let read = |entry: &[u8]| -> Option<Connection> {
         let attributes = entry.get(header.len()..)?;
         let original = find(attributes, CTA_TUPLE_ORIG)?;
+        let protocol = find(find(original, CTA_TUPLE_PROTO)?, CTA_PROTO_NUM)?;
         let (client, destination) = endpoints(original)?;
         let (server, _) = endpoints(find(attributes, CTA_TUPLE_REPLY)?)?;
-        (destination == service
-            && lost.contains(&server)
-            && ranges.iter().any(|range| range.contains(client.ip())))
-        .then(|| {
-            let mut deletion = Message::default();
-            deletion.begin(IPCTNL_MSG_CT_DELETE, ACK, &header);
-            deletion.attribute(CTA_TUPLE_ORIG | NESTED, original);
-            (client, deletion)
+        (protocol == [TCP]).then(|| Connection {
+            client,
+            destination,
+            server,
+            tuple: original.to_vec(),
         })
     };
-    let mut channel = Channel::netfilter()?;
     let mut request = Message::default();
     request.begin(IPCTNL_MSG_CT_GET, DUMP, &header);
-    let mut found: Vec<(SocketAddr, Message)> = Vec::new();
-    channel.dump(&request, IPCTNL_MSG_CT_NEW, |entry| {
-        found.extend(select(entry));
+    let mut found = Vec::new();
+    Channel::netfilter()?.dump(&request, IPCTNL_MSG_CT_NEW, |entry| {
+        found.extend(read(entry).filter(&select));
     })?;
-    let mut clients = Vec::new();
-    for (client, deletion) in found {
+    Ok(found)
+}
+
+pub(super) fn delete<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> io::Result<()> {
+    let mut channel = Channel::netfilter()?;
+    for connection in connections {
+        let header = [family(connection.client.ip()), 0, 0, 0];
+        let mut deletion = Message::default();
+        deletion.begin(IPCTNL_MSG_CT_DELETE, ACK, &header);
+        deletion.attribute(CTA_TUPLE_ORIG | NESTED, &connection.tuple);
         match channel.execute(&deletion) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => clients.push(client),
+            _ => {}
         }
     }
-    Ok(clients)
+    Ok(())
 }
 
 /// The source and the destination of a tuple with ports.

@@ -3,24 +3,19 @@
 //! An ICMP echo costs the host almost nothing. Only a missing reply leads to TCP, which decides.
 
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use rustix::net::sockopt;
-use tokio::net::TcpSocket;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::echo::Echo;
+use crate::kernel_probe::{self, CONNECT_DELAYS_MS, Outcome};
 
 const ECHO_INTERVAL: Duration = Duration::from_millis(400);
-/// When each attempt starts. The kernel would repeat a lost SYN only after a second.
-const CONNECT_DELAYS_MS: [u64; 3] = [0, 200, 400];
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
-/// The other hosts are tried between those attempts, so an outage of this node cannot fail all of them and spare this one.
+/// The other hosts are tried between the attempts at the silent one, so an outage of this node cannot fail all of them and spare this one.
 const OTHERS_DELAY_MS: u64 = 100;
 
 /// Keeps `server` in `lost` while it is lost. Never returns.
@@ -43,6 +38,13 @@ pub(super) async fn monitor(
             tracing::info!(%server, "the host of an API server does not answer, so Pods' connections to it are reset");
         }
     }
+}
+
+/// One round of the same probes.
+pub(super) async fn is_lost_now(server: SocketAddr, servers: &[SocketAddr]) -> bool {
+    let echo = Echo::open(server.ip()).ok().filter(Echo::send);
+    sleep(ECHO_INTERVAL).await;
+    !echo.is_some_and(|echo| echo.was_answered()) && is_lost(server, servers).await
 }
 
 /// Whether `server` is silent while another host answers. If none does, this node is cut off, and its connections may outlast that.
@@ -68,30 +70,5 @@ async fn is_lost(server: SocketAddr, servers: &[SocketAddr]) -> bool {
 /// Returns `server` if it answers. A refusal is an answer, because that host resets its own connections. A local error is no sign of
 /// a loss either.
 async fn attempt(server: SocketAddr, delay_ms: u64) -> Option<SocketAddr> {
-    let delayed = async {
-        sleep(Duration::from_millis(delay_ms)).await;
-        connect(server).await
-    };
-    let failure = timeout(CONNECT_TIMEOUT, delayed)
-        .await
-        .ok()?
-        .err()
-        .map(|error| error.kind());
-    (!matches!(
-        failure,
-        Some(ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable)
-    ))
-    .then_some(server)
-}
-
-async fn connect(server: SocketAddr) -> io::Result<()> {
-    let socket = if server.is_ipv4() {
-        TcpSocket::new_v4()?
-    } else {
-        TcpSocket::new_v6()?
-    };
-    // A reset takes the place of the handshake's last ACK, so the API server sees no connection and logs no failed TLS handshake.
-    sockopt::set_tcp_quickack(&socket, false)?;
-    sockopt::set_socket_linger(&socket, Some(Duration::ZERO))?;
-    socket.connect(server).await.map(drop)
+    (kernel_probe::attempt(server, delay_ms, 1).await != Outcome::Silent).then_some(server)
 }

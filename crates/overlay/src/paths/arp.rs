@@ -11,6 +11,7 @@ use std::os::fd::OwnedFd;
 use khactl_sys::capture::Instruction;
 use rustix::io::Errno;
 
+use crate::instruction;
 use crate::netlink::Mac;
 
 const ETHERTYPE: u16 = 0x0806;
@@ -29,15 +30,6 @@ const REPLIES: [Instruction; 4] = [
     instruction(0x06, 0, REPLY_BYTES as u32),
     instruction(0x06, 0, 0),
 ];
-
-const fn instruction(code: u16, if_false: u8, value: u32) -> Instruction {
-    Instruction {
-        code,
-        if_true: 0,
-        if_false,
-        value,
-    }
-}
 
 #[derive(Debug)]
 pub(super) struct Arp {

@@ -160,7 +160,9 @@ impl Prober<'_> {
     async fn agent_port(&self) {
         let peers = &self.member.cluster.peers;
         let mut channel = peers.dedicated_channel(self.peer.address);
+        let mut news = self.member.health.news.subscribe();
         loop {
+            news.mark_unchanged();
             self.link(|link| link.agent.begin(time::boot_ms()));
             let answer = tokio::select! {
                 answer = self.full_size(channel.clone()) => answer,
@@ -183,7 +185,10 @@ impl Prober<'_> {
             // Loss takes more probes to measure. While full-size probes time out, the small ones must go on.
             let is_eager = answer != Answer::Unknown
                 && (was_late || is_hurried(self.member) || self.link(|link| link.small_pass));
-            time::tick(if is_eager { HURRIED } else { INTERVAL }).await;
+            tokio::select! {
+                () = time::tick(if is_eager { HURRIED } else { INTERVAL }) => {}
+                _ = news.changed() => {}
+            }
         }
     }
 

@@ -120,6 +120,7 @@ impl Observer {
             can_hold_vip: vip.fit && vip.ready,
             stopped_holders: measured.stopped_holders.values().cloned().collect(),
             suspect_data,
+            nodes: measured.nodes.report(now_ms),
         }
     }
 }

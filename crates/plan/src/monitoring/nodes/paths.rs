@@ -35,6 +35,10 @@ struct Probe<'a> {
 pub(super) struct Paths<'a> {
     /// The hosts whose Pods are cut off from some others.
     pub(super) affected: BTreeSet<&'a str>,
+    /// Those of them that are to blame, and whose typical path carries nothing.
+    pub(super) down: BTreeSet<&'a str>,
+    /// The network as a whole is to blame.
+    pub(super) most_are_affected: bool,
     /// The hosts of which nothing can be said now. The empty name stands for the whole network.
     pub(super) unknown: BTreeSet<&'a str>,
     pub(super) problems: Vec<Problem>,
@@ -123,7 +127,10 @@ impl<'a> Paths<'a> {
                 probes.retain(|probe| probe.to == host);
             }
             let scope = format!("between it and {} of the {total} hosts tested", peers.len());
-            self.problems.push(problem(host, "", &scope, probes));
+            let found = problem(host, "", &scope, probes);
+            self.down
+                .extend((found.code != codes::OVERLAY_PATH_MTU).then_some(host));
+            self.problems.push(found);
             self.affected.insert(host);
         }
         for ([one, other], probes) in faulty {
@@ -132,6 +139,7 @@ impl<'a> Paths<'a> {
             self.affected.extend([one, other]);
         }
         if self.problems.len() > 1 && self.affected.len() * 2 > hosts {
+            self.most_are_affected = true;
             let tested = counted(pairs.len(), "pair", "pairs");
             let scope = format!("for most hosts, in {faulty_pairs} of the {tested} tested");
             self.problems = vec![problem("", "", &scope, self.faults.clone())];

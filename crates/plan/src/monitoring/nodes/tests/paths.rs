@@ -145,3 +145,35 @@ fn a_host_whose_own_probes_fail_wrongly_raises_no_problem() {
     let world = probed(4, |from, _| if from == "n1" { DOWN } else { WHOLE });
     assert_eq!(verdict(&world), "");
 }
+
+#[test]
+fn only_a_minority_whose_pod_network_carries_nothing_is_tainted_until_it_recovers() {
+    let tainted = |mut world: World| {
+        world.state.feature_level = 3;
+        Vec::from_iter(world.view().network_down()).join(" ")
+    };
+    assert_eq!(tainted(cut_off(2, &["n1"], BLOCKED)), "n1");
+    assert_eq!(tainted(cut_off(2, &["n1"], (1_400, false))), "");
+    assert_eq!(tainted(cut_off(1, &["n1"], BLOCKED)), "");
+    assert_eq!(tainted(cut_off(3, &["n1", "n2"], BLOCKED)), "");
+    assert_eq!(tainted(probed(9, |_, _| BLOCKED)), "");
+    assert!(
+        cut_off(2, &["n1"], BLOCKED)
+            .view()
+            .network_down()
+            .is_empty()
+    );
+
+    let marked = |mut world: World| {
+        let managed = (
+            "khactl.io/managed".into(),
+            format!("zone,{NETWORK_DOWN_TAINT}"),
+        );
+        world.object("n1").annotations = [managed].into();
+        world
+    };
+    assert_eq!(tainted(marked(cut_off(2, &[], BLOCKED))), "");
+    let mut new_leader = marked(cut_off(2, &[], BLOCKED));
+    new_leader.facts.reports.clear();
+    assert_eq!(tainted(new_leader), "n1");
+}

@@ -1,0 +1,129 @@
+//! Marks the Pods of one lost node as not ready.
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use khactl_errors::counted;
+use khactl_kube::ApiError;
+use khactl_kube::pod_readiness::{EndpointSlice, Pod, replaceable};
+use khactl_model::event::{self, Event};
+use khactl_plan::nodes::lost::can_take_over;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+use crate::pki::api_client::api;
+use crate::state::member::Member;
+use crate::time;
+
+const REQUESTS_AT_ONCE: usize = 16;
+/// The lost host may have had this client's API server, or etcd's leader. A large cluster needs longer, so each timeout doubles it.
+const FIRST_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The pause after a failure, while the control plane may be failing over.
+const RETRY: Duration = Duration::from_millis(150);
+const FAILOVER_MS: u64 = 15_000;
+/// The other pauses double from one second.
+const INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+enum Pass {
+    /// The node has no ready Pod left.
+    Done,
+    /// Some Pods are in no Service that another node serves. That may change.
+    Skipped,
+    /// A marked Pod is ready again, which only a live kubelet does.
+    KubeletRuns,
+}
+
+/// Returns when there is nothing more to do about this loss of the node.
+pub(super) async fn run(member: &Member, node: &str, permits: &Semaphore) {
+    let (began_ms, mut marked) = (time::boot_ms(), BTreeSet::new());
+    let (mut timeout, mut interval) = (FIRST_TIMEOUT, Duration::from_secs(1));
+    loop {
+        let (permit, before) = (permits.acquire().await, marked.len());
+        let outcome = tokio::time::timeout(timeout, pass(member, node, &mut marked)).await;
+        drop(permit);
+        if marked.len() > before {
+            let pods = counted(marked.len() - before, "Pod", "Pods");
+            let message = format!("marked {pods} of the lost node {node} as not ready");
+            tracing::info!("{message}");
+            member.monitoring.record(Event {
+                duration_ms: Some(time::boot_ms() - began_ms),
+                ..Event::new(time::wall_ms(), node, event::PODS_WITHDRAWN, message)
+            });
+        }
+        let has_failed = !matches!(outcome, Ok(Ok(_)));
+        let is_failover = has_failed && time::boot_ms() < began_ms + FAILOVER_MS;
+        match outcome {
+            Ok(Ok(Pass::Done)) => return,
+            Ok(Ok(Pass::KubeletRuns)) => {
+                tracing::warn!(
+                    node,
+                    "the kubelet of an unreachable node runs, so its Pods stay in service; allow ping or 10250/tcp from the members"
+                );
+                return;
+            }
+            Ok(Err(error)) if !is_failover => {
+                tracing::warn!(node, status = ?error.code(), "cannot mark the Pods of a lost node as not ready");
+            }
+            Ok(_) => {}
+            Err(_) => timeout = (timeout * 2).min(INTERVAL_MAX),
+        }
+        if is_failover {
+            time::pause(RETRY).await;
+        } else {
+            time::pause(interval).await;
+            interval = (interval * 2).min(INTERVAL_MAX);
+        }
+    }
+}
+
+/// Adds the UID of each Pod that it marks to `marked`.
+async fn pass(
+    member: &Member,
+    node: &str,
+    marked: &mut BTreeSet<String>,
+) -> Result<Pass, ApiError> {
+    let api = &api(member)
+        .await
+        .map_err(|error| ApiError::Invalid(error.cause))?;
+    let pods = Pod::ready_on(api, node).await?;
+    if pods.iter().any(|pod| marked.contains(pod.uid())) {
+        return Ok(Pass::KubeletRuns);
+    }
+    let namespaces: BTreeSet<&str> = pods.iter().map(Pod::namespace).collect();
+    let lists: Vec<_> = namespaces
+        .into_iter()
+        .map(|namespace| EndpointSlice::list(api, namespace))
+        .collect();
+    let slices: Vec<EndpointSlice> = stream::iter(lists)
+        .buffer_unordered(REQUESTS_AT_ONCE)
+        .try_concat()
+        .await?;
+    if !member.cluster.raft_view().leading {
+        return Err(ApiError::Invalid("this host has no quorum".to_owned()));
+    }
+    let chosen = {
+        let (state, facts) = (member.cluster.state(), member.nodes.borrow());
+        replaceable(&pods, &slices, |other| {
+            other != node && can_take_over(&state, &facts, other)
+        })
+    };
+    let mut result = Ok(if chosen.len() == pods.len() {
+        Pass::Done
+    } else {
+        Pass::Skipped
+    });
+    let now = &time::utc_text(time::wall_ms());
+    let writes: Vec<_> = chosen
+        .into_iter()
+        .map(|pod| async move { (pod.uid(), pod.mark_unready(api, now).await) })
+        .collect();
+    let mut writes = stream::iter(writes).buffer_unordered(REQUESTS_AT_ONCE);
+    while let Some((uid, outcome)) = writes.next().await {
+        match outcome {
+            Ok(()) => {
+                marked.insert(uid.to_owned());
+            }
+            Err(error) => result = Err(error),
+        }
+    }
+    result
+}

@@ -1,0 +1,17 @@
+//! The codes about nodes that no member reaches.
+
+sections! {
+    "KHA460x: lost nodes",
+    "See [Lost nodes](lost-nodes.md)." {
+        NODE_STATUS_LOST = "KHA4600",
+            "A node that answered earlier now answers no member's ping, and no connection to 10250/tcp.",
+            "Check the host's power and network. When it returns, its kubelet puts its Pods back into their Services.";
+        NODE_STATUS_MASS_LOSS = "KHA4601",
+            "At least two nodes and half of all, or more than 250, are unreachable. khactl suspects the members' network, and takes \
+             no action. Kubernetes' own timeouts still apply.",
+            "Check the switches, routes and firewalls between the members and the nodes.";
+        NODE_STATUS_REQUEST_LIMIT = "KHA4602",
+            "Advisory: the controller manager has its default limit of 20 requests a second, so it needs 4 s to update 110 Services.",
+            "Set `kube-api-qps` and `kube-api-burst` in `spec.controlPlane.controllerManager.extraArgs`. Any value removes the advisory.";
+    }
+}

@@ -1,0 +1,88 @@
+//! Finds the nodes that have lost power or their network, and decides what follows (docs/lost-nodes.md).
+//!
+//! ```text
+//! each member's Probes ──► observations ──► the leader's verdict ──► Pods leave their Services, connections are reset
+//!                          (exchanged)
+//! ```
+
+mod probes;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+use std::collections::BTreeSet;
+
+use khactl_errors::codes;
+use khactl_model::nodes::{NodeFacts, Peer, Reach};
+use khactl_model::spec::{ClusterSpec, LostNodes};
+use khactl_model::state::ClusterState;
+use khactl_model::status::Problem;
+
+pub use probes::{Probes, Target};
+pub use verdict::{Evidence, Verdict};
+
+/// The feature level from which khactl acts on a lost node.
+const ACTS_LEVEL: u32 = 3;
+/// A reset cannot be undone, so connections get this long to outlast an interruption.
+const RESET_AFTER_MS: u64 = 10_000;
+/// Every node probes each of these before it resets a connection.
+const RESET_NODES_MAX: usize = 100;
+
+/// The controller manager's flag that limits how fast it updates EndpointSlices.
+pub const REQUEST_LIMIT_FLAG: &str = "kube-api-qps";
+
+/// Whether khactl acts on lost nodes. Otherwise it only reports them.
+pub fn acts(spec: &ClusterSpec, state: &ClusterState) -> bool {
+    state.feature_level >= ACTS_LEVEL && spec.failover.lost_nodes == LostNodes::Withdraw
+}
+
+/// The nodes whose Pods leave their Services.
+pub fn withdrawn(spec: &ClusterSpec, state: &ClusterState, facts: &NodeFacts) -> BTreeSet<String> {
+    if facts.mass_loss || !acts(spec, state) {
+        return BTreeSet::new();
+    }
+    let lost = facts.reach.iter().filter(|(_, reach)| reach.is_lost());
+    lost.map(|(name, _)| name.clone()).collect()
+}
+
+/// Whether a Pod on this Node can take over a lost Pod's traffic. Only Kubernetes knows about a Node that khactl does not run.
+pub fn can_take_over(state: &ClusterState, facts: &NodeFacts, name: &str) -> bool {
+    facts.reach(name) == Reach::Answers || !state.nodes.records.contains_key(name)
+}
+
+/// The nodes to whose Pods the open connections are reset.
+pub fn to_reset(
+    spec: &ClusterSpec,
+    state: &ClusterState,
+    facts: &NodeFacts,
+    now_ms: u64,
+) -> Vec<Peer> {
+    let is_due = |name: &&String| matches!(facts.reach(name), Reach::Unreachable { since_ms, .. } if now_ms >= since_ms + RESET_AFTER_MS);
+    let lost = withdrawn(spec, state, facts);
+    let records = lost
+        .iter()
+        .filter(is_due)
+        .filter_map(|name| state.nodes.records.get(name));
+    let peers = records.map(|record| Peer {
+        address: record.address,
+        ranges: record.pod_cidrs.clone(),
+    });
+    peers.take(RESET_NODES_MAX).collect()
+}
+
+/// The advisory for a spec that leaves the controller manager's request limit at its default.
+pub fn advisory(spec: &ClusterSpec, state: &ClusterState) -> Option<Problem> {
+    let arguments = &spec.control_plane.controller_manager.extra_args;
+    let applies =
+        spec.nodes.is_some() && acts(spec, state) && !arguments.contains_key(REQUEST_LIMIT_FLAG);
+    applies.then(|| Problem {
+        code: codes::NODE_STATUS_REQUEST_LIMIT.to_owned(),
+        host: String::new(),
+        subject: String::new(),
+        text: "the controller manager's default request limit delays the removal of a lost node's Pods from many Services"
+            .to_owned(),
+        advice: "add `kube-api-qps: \"200\"` and `kube-api-burst: \"300\"` under spec.controlPlane.controllerManager.extraArgs, \
+                 which restarts the controller managers in turn"
+            .to_owned(),
+    })
+}

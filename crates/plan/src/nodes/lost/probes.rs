@@ -1,0 +1,161 @@
+//! Which nodes one member probes next, and what it has found. Times are milliseconds of its CLOCK_BOOTTIME.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use khactl_model::nodes::{NodeProbes, Silence};
+use khactl_model::spec::{ClusterSpec, Profile};
+use khactl_model::state::ClusterState;
+
+use crate::nodes::has_kubelet;
+
+const ROUND_MS: u64 = 500;
+/// How many times longer everything takes with the `wan` profile.
+const WAN_SLOWDOWN: u32 = 3;
+/// The most nodes in one round. It bounds the cost, so a larger cluster takes more rounds to visit every node.
+const BATCH: usize = 256;
+/// A result may be this many rounds overdue before it is stale.
+const OVERDUE_ROUNDS: u64 = 6;
+const KUBELET_PORT: u16 = 10_250;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    pub address: IpAddr,
+    /// The TCP ports to try if it does not answer a ping. A member also has the agents' port, which even a witness must reach.
+    pub ports: Vec<u16>,
+}
+
+#[derive(Debug, Default)]
+struct Node {
+    key_pin: String,
+    ports: Vec<u16>,
+    answered_ms: Option<u64>,
+    /// When the first and the last of an unbroken series of probes failed.
+    failed_ms: Option<(u64, u64)>,
+}
+
+#[derive(Debug, Default)]
+pub struct Probes {
+    nodes: BTreeMap<IpAddr, Node>,
+    is_wan: bool,
+    /// Where the next round begins.
+    position: usize,
+    /// Until then there is no report.
+    held_until_ms: u64,
+}
+
+impl Probes {
+    /// Sets the nodes to probe. Another machine at a known address starts without results.
+    pub fn follow(&mut self, spec: &ClusterSpec, state: &ClusterState) {
+        self.is_wan = spec.vip.lease_ms() >= Profile::Wan.lease_ms();
+        let mut known = std::mem::take(&mut self.nodes);
+        for (name, record) in &state.nodes.records {
+            if !has_kubelet(spec, state, name) {
+                continue;
+            }
+            let mut node = known
+                .remove(&record.address)
+                .filter(|node| node.key_pin == record.key_pin)
+                .unwrap_or_default();
+            let member = state.hosts.get(name);
+            node.key_pin.clone_from(&record.key_pin);
+            node.ports = vec![KUBELET_PORT];
+            node.ports
+                .extend(member.map(|host| host.agent_address().port()));
+            self.nodes.insert(record.address, node);
+        }
+    }
+
+    /// The factor for the probes' timeouts.
+    pub fn slowdown(&self) -> u32 {
+        if self.is_wan { WAN_SLOWDOWN } else { 1 }
+    }
+
+    pub fn round_ms(&self) -> u64 {
+        ROUND_MS * u64::from(self.slowdown())
+    }
+
+    /// The time in which every node is probed once.
+    fn cycle_ms(&self) -> u64 {
+        self.round_ms() * self.nodes.len().div_ceil(BATCH) as u64
+    }
+
+    fn stale_ms(&self) -> u64 {
+        self.cycle_ms() + OVERDUE_ROUNDS * self.round_ms()
+    }
+
+    pub fn next_round(&mut self) -> Vec<Target> {
+        let total = self.nodes.len();
+        let nodes = self.nodes.iter().cycle().skip(self.position);
+        let targets = nodes.take(total.min(BATCH)).map(|(address, node)| Target {
+            address: *address,
+            ports: node.ports.clone(),
+        });
+        let targets: Vec<Target> = targets.collect();
+        self.position = (self.position + targets.len()) % total.max(1);
+        targets
+    }
+
+    /// Records an answer. Returns whether the node was silent.
+    pub fn answered(&mut self, address: IpAddr, at_ms: u64) -> bool {
+        self.nodes.get_mut(&address).is_some_and(|node| {
+            node.answered_ms = node.answered_ms.max(Some(at_ms));
+            node.failed_ms.take().is_some()
+        })
+    }
+
+    /// Records the nodes of one round that have answered nothing since `began_ms`. Returns whether any of them was not silent before.
+    pub fn failed(&mut self, addresses: &[IpAddr], began_ms: u64, now_ms: u64) -> bool {
+        let (stale_ms, mut new) = (self.stale_ms(), 0);
+        for address in addresses {
+            // Rounds overlap, and a later one may have been answered.
+            let node = self.nodes.get_mut(address);
+            let Some(node) = node.filter(|node| node.answered_ms <= Some(began_ms)) else {
+                continue;
+            };
+            // The node may have been up while this agent did not run.
+            let unbroken = node
+                .failed_ms
+                .filter(|(_, last_ms)| now_ms <= last_ms + stale_ms);
+            new += usize::from(unbroken.is_none());
+            node.failed_ms = Some((unbroken.map_or(now_ms, |(first_ms, _)| first_ms), now_ms));
+        }
+        // The first rounds of a mass loss would look like the loss of a minority.
+        if self.nodes.len() > BATCH && new >= BATCH / 4 && now_ms >= self.held_until_ms {
+            self.held_until_ms = now_ms + self.cycle_ms();
+        }
+        new > 0
+    }
+
+    /// `None` without nodes, and while the results are too incomplete to report.
+    pub fn report(&self, now_ms: u64) -> Option<NodeProbes> {
+        if self.nodes.is_empty() || now_ms < self.held_until_ms {
+            return None;
+        }
+        let (mut report, stale_ms) = (NodeProbes::default(), self.stale_ms());
+        let is_recent = |at_ms: u64| now_ms <= at_ms + stale_ms;
+        for (address, node) in &self.nodes {
+            match node.failed_ms {
+                Some((first_ms, last_ms)) if is_recent(last_ms) => {
+                    let silence = Silence {
+                        for_ms: now_ms.saturating_sub(first_ms),
+                        answered_before: node.answered_ms.is_some(),
+                    };
+                    if report.silent.len() < NodeProbes::LISTED_MAX {
+                        report.silent.insert(*address, silence);
+                    } else {
+                        report.truncated = true;
+                    }
+                }
+                None if node.answered_ms.is_some_and(is_recent) => {}
+                _ => {
+                    report.untested.insert(*address);
+                }
+            }
+        }
+        if report.truncated {
+            report.untested.clear();
+        }
+        (report.silent.len() + report.untested.len() <= NodeProbes::LISTED_MAX).then_some(report)
+    }
+}
