@@ -21,6 +21,13 @@ khactl_nodes_bundle_source: ""
 khactl_nodes_bundle_digest: ""
 khactl_nodes_bundle_args: []
 khactl_nodes_packages: [iptables, kmod, nftables]
+khactl_nodes_registries: {}
+khactl_nodes_proxy: {}
+khactl_nodes_pools: {}
+khactl_nodes_containerd: {}
+khactl_nodes_kubelet: {}
+khactl_fence_devices: {}
+khactl_fence_packages: [fence-agents, ipmitool]
 khactl_package: ""
 khactl_package_name: ""
 khactl_firewalld_zone: ""

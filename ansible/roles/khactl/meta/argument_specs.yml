@@ -107,6 +107,42 @@ argument_specs:
         elements: str
         default: [iptables, kmod, nftables]
         description: The distribution's packages to install on a node that lacks iptables, modprobe or nft.
+      khactl_nodes_registries:
+        type: dict
+        default: {}
+        description:
+          - spec.nodes.registries. caFile, certFile, keyFile and passwordFile are absolute paths on the control node, and are copied to the members.
+            password may replace passwordFile.
+      khactl_nodes_proxy:
+        type: dict
+        default: {}
+        description: spec.nodes.proxy, with password or passwordFile as in khactl_nodes_registries. Bundle downloads use khactl_bundle_proxy.
+      khactl_nodes_pools:
+        type: dict
+        default: {}
+        description:
+          - spec.nodes.pools. To install a pool's bundle at the path in its field bundle, add bundleSource (on the control node) or arch (to download
+            it), and optionally bundleDigest.
+      khactl_nodes_containerd:
+        type: dict
+        default: {}
+        description: spec.nodes.containerd. Without standardPaths, a new cluster gets it and an existing one keeps its setting.
+      khactl_nodes_kubelet:
+        type: dict
+        default: {}
+        description: spec.nodes.kubelet, which has the extraArgs of the kubelets that khactl runs.
+      khactl_metrics_server:
+        type: bool
+        description: Whether to run metrics-server. If unset, a new cluster with nodes gets it, and an existing one keeps its setting.
+      khactl_fence_devices:
+        type: dict
+        default: {}
+        description: The options of khactl-fence-agent for each node, by the node's name. Any entry turns on automatic fencing.
+      khactl_fence_packages:
+        type: list
+        elements: str
+        default: [fence-agents, ipmitool]
+        description: The distribution's packages to install on a member that lacks a fence agent or ipmitool.
       khactl_package: &package
         type: str
         default: ""
@@ -184,6 +220,9 @@ argument_specs:
   node:
     short_description: Installs khactl on a node and joins it
     options:
+      khactl_pool:
+        type: str
+        description: The node's pool, or an empty string for none. A node in another pool is moved. If unset, no node is moved.
       khactl_package: *package
       khactl_package_name: *package_name
       khactl_timeout_seconds: *timeout_seconds

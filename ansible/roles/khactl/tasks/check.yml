@@ -16,6 +16,25 @@
         router_id: "{{ khactl_frr_router_id }}"
         bfd_interval_ms: "{{ khactl_frr_bfd_interval_ms }}"
 
+- name: Refuse invalid registries, proxies and pools
+  ansible.builtin.assert:
+    that: khactl_wrong | length == 0
+    fail_msg: "{{ khactl_wrong }}"
+    quiet: true
+  vars:
+    khactl_wrong: "{{ khactl_node_settings | khactl.cluster.node_setting_problems(khactl_nodes_enabled | bool)
+      + (['a control-plane host is in no pool: set khactl_pool only in khactl_managed_nodes'] if khactl_pool | default('') else []) }}"
+
+- name: Refuse invalid fence devices
+  ansible.builtin.assert:
+    that: khactl_wrong | length == 0
+    fail_msg: "{{ khactl_wrong }}"
+    quiet: true
+  vars:
+    khactl_wrong: "{{ khactl_fence_devices | khactl.cluster.fence_problems
+      + ([] if khactl_spec_whole.spec.nodes.bundle is defined else ['khactl_fence_devices needs khactl_nodes_enabled']) }}"
+  when: khactl_fence_devices | length > 0
+
 - name: Validate the inventory
   ansible.builtin.set_fact:
     khactl_judged: "{{ khactl_hosts_wanted
@@ -74,6 +93,16 @@
     fail_msg: "{{ inventory_hostname }} has the architecture {{ khactl_has.arch }}, but khactl_package is for {{ khactl_package_arch }}"
     quiet: true
   when: khactl_has.member | length == 0
+
+- name: Refuse an unusable bundle of a pool
+  ansible.builtin.assert:
+    that: not khactl_source.problem and not khactl_source.etcd
+    fail_msg: "the bundleSource of the pool {{ item.pool }}: {{ khactl_source.problem or 'it is not from `khactl bundle create --nodes`' }}"
+    quiet: true
+  vars:
+    khactl_source: "{{ item.source | khactl.cluster.bundle_facts }}"
+  loop: "{{ khactl_pool_bundles | selectattr('source') | list }}"
+  run_once: true
 
 - name: Validate the bundle
   ansible.builtin.set_fact:

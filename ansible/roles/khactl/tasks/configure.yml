@@ -15,8 +15,8 @@
 
 - name: Show why the spec cannot be compared
   ansible.builtin.assert:
-    # Check mode has not installed a new node bundle (KHA4000).
-    that: khactl_difference.rc == 0 or ansible_check_mode and khactl_nodes_enabled | bool and 'KHA4000' in khactl_difference.stderr
+    # Check mode has not installed a new node bundle (KHA4000), or copied the files of a registry (KHA4800).
+    that: khactl_difference.rc == 0 or ansible_check_mode and khactl_nodes_enabled | bool and khactl_difference.stderr is search('KHA4000|KHA4800')
     fail_msg: "{{ khactl_difference.stderr_lines }}"
     quiet: true
   when: khactl_difference is not skipped

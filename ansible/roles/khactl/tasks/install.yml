@@ -24,8 +24,16 @@
   when: khactl_firewalld_zone | length > 0
 
 - name: Choose the defaults that only a new cluster gets
-  ansible.builtin.include_tasks: protection.yml
+  ansible.builtin.include_tasks: kept_settings.yml
   when: khactl_nodes_enabled | bool
+
+- name: Copy the files of the registries and the proxy
+  ansible.builtin.include_tasks: pull_files.yml
+  when: khactl_nodes_enabled | bool
+
+- name: Set up the fence agents
+  ansible.builtin.include_tasks: fencing.yml
+  when: khactl_fence_devices | length > 0
 
 - name: Write the cluster's spec
   ansible.builtin.copy:

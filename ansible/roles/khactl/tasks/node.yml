@@ -48,6 +48,14 @@
 - name: Prepare the node agent
   ansible.builtin.include_tasks: node_agent.yml
 
+# Without khactl_pool, a node stays where it is.
+- name: Move a node that is in another pool
+  ansible.builtin.include_tasks: node_pool.yml
+  when:
+    - khactl_pool is defined
+    - khactl_listed_nodes | selectattr('name', 'equalto', khactl_host_name) | map(attribute='pool', default='')
+      | reject('equalto', khactl_pool | default('', true) | string) | list | length > 0
+
 # A node that the cluster does not list at this address joins again, which keeps its containers.
 - name: Join the node
   when:
@@ -56,7 +64,9 @@
   block:
     - name: Get a token for this node
       ansible.builtin.command:
-        argv: [khactl, token, create, --role, node, --ttl, "{{ khactl_token_ttl }}", --host, "{{ khactl_host_name }}", --print-join-command]
+        argv: "{{ khactl_create + (['--pool=' ~ khactl_pool] if khactl_pool | default('') else []) }}"
+      vars:
+        khactl_create: [khactl, token, create, --role, node, --ttl, "{{ khactl_token_ttl }}", --host, "{{ khactl_host_name }}", --print-join-command]
       delegate_to: "{{ khactl_via }}"
       register: khactl_token
       changed_when: true

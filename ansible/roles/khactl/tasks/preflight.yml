@@ -21,10 +21,13 @@
 - name: Evaluate the preflight results
   ansible.builtin.set_fact:
     khactl_found_here: >-
-      {{ khactl_preflight | khactl.cluster.preflight_judged([khactl_pending, khactl_not_needed, khactl_preflight_expected | default([])] | flatten) }}
+      {{ khactl_preflight | khactl.cluster.preflight_judged([khactl_pending, khactl_not_copied, khactl_not_needed, khactl_preflight_expected | default([])]
+      | flatten) }}
   vars:
     khactl_pending: "{{ (khactl_missing if khactl_has.manifest | length == 0 else khactl_half) + (['KHA4000'] if khactl_nodes_pending else []) }}"
-    khactl_nodes_pending: "{{ khactl_bundle_kinds.nodes.wanted and (khactl_bundle_kinds.nodes.is_directory or not khactl_bundle_kinds.nodes.present) }}"
+    khactl_nodes_pending: "{{ khactl_pool_bundles | length > 0
+      or khactl_bundle_kinds.nodes.wanted and (khactl_bundle_kinds.nodes.is_directory or not khactl_bundle_kinds.nodes.present) }}"
+    khactl_not_copied: "{{ ['KHA4800'] if ansible_check_mode else [] }}"
     # A witness needs no interface for the VIP. Older releases of khactl lack `preflight --witness`.
     khactl_not_needed: "{{ ['KHA1021', 'KHA1022', 'KHA1023'] if khactl_role == 'witness' else [] }}"
     khactl_is_asked: "{{ inventory_hostname == khactl_founder }}"

@@ -4,8 +4,8 @@
   ansible.builtin.shell:
     cmd: |
       set -eu
-      for link in .bundle .bundle-nodes; do
-        bundle="$(readlink "/opt/khactl/release/$link")" && [ -f "$bundle/manifest.json" ] || continue
+      for link in /opt/khactl/release/.bundle*; do
+        bundle="$(readlink "$link")" && [ -f "$bundle/manifest.json" ] || continue
         for file in "$bundle"/*; do
           if grep -q "\"file\": *\"${file##*/}\"" "$bundle/manifest.json"; then rm -f "$file"; fi
         done
@@ -15,3 +15,14 @@
       rm -rf /opt/khactl/release
       rmdir /opt/khactl 2>/dev/null || true
     removes: /opt/khactl/release
+
+- name: Remove the BMCs' credentials
+  ansible.builtin.file:
+    path: /etc/khactl/fencing
+    state: absent
+  when: khactl_fence_devices | length > 0
+
+- name: Remove the CAs and credentials for image pulls
+  ansible.builtin.file:
+    path: /etc/khactl/pull-files
+    state: absent

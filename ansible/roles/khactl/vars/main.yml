@@ -35,14 +35,33 @@ khactl_spec_nodes:
       bundle: "{{ khactl_nodes_bundle }}"
       controlPlane: schedulable
       network: builtin
+# It holds passwords.
+khactl_node_settings:
+  registries: "{{ khactl_nodes_registries }}"
+  proxy: "{{ khactl_nodes_proxy }}"
+  pools: "{{ khactl_nodes_pools }}"
+  containerd: "{{ khactl_nodes_containerd }}"
+  kubelet: "{{ khactl_nodes_kubelet }}"
+khactl_pool_bundles: "{{ khactl_nodes_pools | khactl.cluster.pool_bundles }}"
+# The tarball installs the script in another directory than the packages.
+khactl_fence_agent: [/usr/bin/env, "PATH=/usr/local/bin:/usr/bin:/bin", khactl-fence-agent]
+khactl_spec_fencing:
+  spec:
+    nodes:
+      fencing:
+        command: "{{ khactl_fence_agent + ['off'] }}"
+        checkCommand: "{{ khactl_fence_agent + ['check'] }}"
 khactl_spec_whole: >-
   {{ khactl_spec_base
   | combine({'spec': {'vip': {'mode': 'routed'}}} if khactl_vip_mode == 'routed' else {}, recursive=true)
   | combine(khactl_spec_managed if khactl_kubernetes_version | length > 0 else {}, recursive=true)
   | combine(khactl_spec_nodes if khactl_nodes_enabled | bool else {}, recursive=true)
-  | combine({'spec': {'nodes': {'protectHosts': true}}} if khactl_protects_hosts | default(false) | bool else {}, recursive=true)
+  | combine({'spec': {'nodes': khactl_node_settings | khactl.cluster.node_section}} if khactl_nodes_enabled | bool else {}, recursive=true)
+  | combine({'spec': {'addons': {'metricsServer': {'enabled': khactl_metrics_server | bool}}}} if khactl_metrics_server is defined else {}, recursive=true)
+  | combine(khactl_spec_fencing if khactl_fence_devices | length > 0 else {}, recursive=true)
   | combine({'spec': {'security': khactl_security}} if khactl_security | length > 0 else {}, recursive=true)
-  | combine({'spec': khactl_spec}, recursive=true) }}
+  | combine({'spec': khactl_spec}, recursive=true)
+  | khactl.cluster.with_kept_settings(khactl_kept | default({})) }}
 khactl_spec_text: "{{ khactl_spec_whole | to_nice_yaml(indent=2, sort_keys=false) }}"
 # spec.files and vip.onAcquire can hold keys.
 khactl_spec_is_secret: "{{ 'files' in khactl_spec or khactl_spec.vip.onAcquire is defined }}"
@@ -90,7 +109,7 @@ khactl_bundle_create:
   - --kubernetes
   - "{{ khactl_kubernetes_version }}"
   - --arch
-  - "{{ khactl_has.arch }}"
+  - "{{ khactl_one.arch | default(khactl_has.arch, true) }}"
   - --out
   - "{{ khactl_bundle_file }}"
 khactl_bundle_import:

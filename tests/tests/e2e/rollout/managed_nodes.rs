@@ -15,6 +15,7 @@ use super::recap::{changed_nothing, shows_a_token};
 const MEMBER: &str = "cp1";
 /// The host of the node n1.
 const NODE: &str = "cp2";
+const PASSWORD: &str = "wombat-pull-password";
 const NESTED: &str = "[Service]
 Environment=KHACTL_NODE_NESTED=1
 ExecStartPre=/bin/sh -c 'mountpoint -q /proc/sys/kernel/panic || sh /root/stand-ins'
@@ -30,7 +31,7 @@ fn playbooks_and_units_run_nodes() {
 
     let printed = hosts.playbook("site", &inventory, &["-vvv"]).ok();
     await_nodes(&hosts, &["cp1", "n1"]);
-    assert!(!shows_a_token(&printed));
+    assert!(!shows_a_token(&printed) && !printed.contains(PASSWORD));
     assert!(!shows_a_token(
         &hosts.sh(NODE, "journalctl --no-pager").ok()
     ));
@@ -48,14 +49,18 @@ fn playbooks_and_units_run_nodes() {
     assert_is_no_node(&hosts, NODE);
     let again = hosts.playbook("remove_node", &inventory, &leaving).ok();
     assert!(changed_nothing(&again), "{again}");
-    hosts.playbook("nodes", &inventory, &["--limit", "n1"]).ok();
+    let into_pool = ["--limit", "n1", "-e", "khactl_pool=batch"];
+    hosts.playbook("nodes", &inventory, &into_pool).ok();
     await_nodes(&hosts, &["cp1", "n1"]);
+    let labeled = hosts.sh(MEMBER, "khactl kubectl get nodes -l tier=batch -o name");
+    assert_eq!(labeled.ok().trim(), "node/n1");
 
     let really = ["-e", "khactl_really=rollout"];
     hosts.playbook("reset", &inventory, &really).ok();
     for host in [MEMBER, NODE] {
         assert_is_no_node(&hosts, host);
     }
+    hosts.sh(MEMBER, "test ! -e /etc/khactl/pull-files").ok();
 }
 
 fn the_runtime_outlives_its_agent(hosts: &Hosts, inventory: &Path) {
@@ -148,6 +153,9 @@ fn inventory(hosts: &Hosts) -> PathBuf {
         "khactl_nodes_enabled": true,
         "khactl_nodes_bundle_source": bundle,
         "khactl_nodes_packages": [],
+        "khactl_metrics_server": false,
+        "khactl_nodes_registries": {"registry.test": {"username": "ci", "password": PASSWORD}},
+        "khactl_nodes_pools": {"batch": {"labels": {"tier": "batch"}}},
         "khactl_spec": {"addons": {
             "coredns": {"enabled": false},
             "kubeProxy": {"enabled": false},
