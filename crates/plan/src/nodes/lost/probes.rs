@@ -38,7 +38,7 @@ struct Node {
 pub struct Probes {
     nodes: BTreeMap<IpAddr, Node>,
     is_wan: bool,
-    /// Where the next round begins.
+    /// The number of the last round in its cycle.
     position: usize,
     /// Until then there is no report.
     held_until_ms: u64,
@@ -75,25 +75,29 @@ impl Probes {
         ROUND_MS * u64::from(self.slowdown())
     }
 
-    /// The time in which every node is probed once.
+    /// In how many rounds every node is probed once.
+    fn rounds(&self) -> usize {
+        self.nodes.len().div_ceil(BATCH).max(1)
+    }
+
     fn cycle_ms(&self) -> u64 {
-        self.round_ms() * self.nodes.len().div_ceil(BATCH) as u64
+        self.round_ms() * self.rounds() as u64
     }
 
     fn stale_ms(&self) -> u64 {
         self.cycle_ms() + OVERDUE_ROUNDS * self.round_ms()
     }
 
+    /// Each round is spread over all addresses, so that it is a fair sample when a rack or a subnet is lost.
     pub fn next_round(&mut self) -> Vec<Target> {
-        let total = self.nodes.len();
-        let nodes = self.nodes.iter().cycle().skip(self.position);
-        let targets = nodes.take(total.min(BATCH)).map(|(address, node)| Target {
+        let rounds = self.rounds();
+        self.position = (self.position + 1) % rounds;
+        let nodes = self.nodes.iter().skip(self.position).step_by(rounds);
+        let targets = nodes.map(|(address, node)| Target {
             address: *address,
             ports: node.ports.clone(),
         });
-        let targets: Vec<Target> = targets.collect();
-        self.position = (self.position + targets.len()) % total.max(1);
-        targets
+        targets.collect()
     }
 
     /// Records an answer. Returns whether the node was silent.
@@ -121,7 +125,9 @@ impl Probes {
             node.failed_ms = Some((unbroken.map_or(now_ms, |(first_ms, _)| first_ms), now_ms));
         }
         // The first rounds of a mass loss would look like the loss of a minority.
-        if self.nodes.len() > BATCH && new >= BATCH / 4 && now_ms >= self.held_until_ms {
+        let mass_loss = NodeProbes::LISTED_MAX.min(self.nodes.len() / 2);
+        let rounds = self.rounds();
+        if rounds > 1 && new * rounds >= mass_loss / 2 && now_ms >= self.held_until_ms {
             self.held_until_ms = now_ms + self.cycle_ms();
         }
         new > 0
