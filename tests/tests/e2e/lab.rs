@@ -29,6 +29,13 @@ fn long_the_quick_starts_lab_works_word_for_word() {
         assert!(output.contains("n2: the node is Ready"), "{output}");
         assert!(output.contains("scaled from 2 to 4 replicas"), "{output}");
         assert!(output.contains(" connections served, 0 failed"), "{output}");
+        assert!(output.contains("WEB OUTAGE"), "{output}");
+        let lost_node = output
+            .lines()
+            .find(|line| line.contains("(runs Pods of web)"));
+        // The last number counts the failed requests at the VIP. Only those that the node was serving at that moment may fail.
+        let failed = lost_node.and_then(|row| row.split_whitespace().last()?.parse::<u32>().ok());
+        assert!(failed.is_some_and(|count| count <= 3), "{output}");
     }
     assert!(output.contains("delete the lab"), "{output}");
     // Use one shell, because the first block defines where `khactl` is.

@@ -190,7 +190,7 @@ pub struct LabDemoArgs {
     /// Which lab
     #[command(flatten)]
     pub lab: LabName,
-    /// Number of nodes for a Deployment that is scaled while a control-plane host is down
+    /// Number of nodes for a web application at the VIP; with two or more, one of them loses power too
     #[arg(
         long,
         value_name = "NUMBER",
@@ -223,6 +223,9 @@ pub struct LabProbeArgs {
     /// Milliseconds between two connections
     #[arg(long, value_name = "MS", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     pub every_ms: u64,
+    /// Request a web page on each connection
+    #[arg(long)]
+    pub http: bool,
 }
 
 /// `khactl lab write`

@@ -85,7 +85,8 @@ fn default_bundle(output: Output) -> Result<PathBuf, Failure> {
 }
 
 /// init on the first host, join on the others at the same moment, the client's kubeconfig, and the nodes or workers.
-pub(super) fn form(lab: &Lab) -> Result<(), Failure> {
+/// If the lab runs Pods, a Service of type LoadBalancer can get `service_port` on the VIP.
+pub(super) fn form(lab: &Lab, service_port: Option<u16>) -> Result<(), Failure> {
     let first = &lab.hosts()[0];
     let write = |path: &Path, text: &str| {
         write_private(path, text).map_err(|error| {
@@ -97,7 +98,10 @@ pub(super) fn form(lab: &Lab) -> Result<(), Failure> {
             )
         })
     };
-    write(&first.etc_dir().join("cluster.yaml"), &spec(lab)?)?;
+    write(
+        &first.etc_dir().join("cluster.yaml"),
+        &spec(lab, service_port)?,
+    )?;
     khactl(lab, first.name(), &["init", "-f", SPEC])?;
 
     let others = &lab.hosts()[1..];
@@ -244,7 +248,7 @@ fn unfinished(context: &str, cause: &str) -> Failure {
     )
 }
 
-fn spec(lab: &Lab) -> Result<String, Failure> {
+fn spec(lab: &Lab, service_port: Option<u16>) -> Result<String, Failure> {
     let inside = lab.bundle_inside().unwrap_or_default();
     let root = lab.hosts()[0]
         .root_dir()
@@ -253,7 +257,8 @@ fn spec(lab: &Lab) -> Result<String, Failure> {
     let version = manifest(&outside)?.kubernetes;
     let nodes = lab.node_bundle_inside().map(|bundle| {
         format!(
-            "  nodes:\n    bundle: {}\n    controlPlane: tainted\n    protectHosts: true\n",
+            "    controllerManager: {{extraArgs: {{kube-api-qps: '200', kube-api-burst: '300'}}}}\n  \
+             nodes:\n    bundle: {}\n    controlPlane: tainted\n    protectHosts: true\n    containerd: {{standardPaths: true}}\n",
             bundle.display()
         )
     });
@@ -262,6 +267,10 @@ fn spec(lab: &Lab) -> Result<String, Failure> {
     } else {
         (24, "")
     };
+    let ports = match service_port {
+        Some(port) if runs_pods(lab) => format!("    servicePorts: [{port}]\n"),
+        _ => String::new(),
+    };
     Ok(format!(
         "apiVersion: khactl.io/v1alpha1\n\
          kind: Cluster\n\
@@ -269,10 +278,14 @@ fn spec(lab: &Lab) -> Result<String, Failure> {
          \x20 name: {name}\n\
          spec:\n\
          \x20 vip:\n\
-         \x20   addresses: [{VIP}/{prefix}]\n{mode}\
+         \x20   addresses: [{VIP}/{prefix}]\n{mode}{ports}\
          \x20 controlPlane:\n\
          \x20   kubernetesVersion: {version}\n\
-         \x20   bundle: {bundle}\n{nodes}{addons}{security}",
+         \x20   bundle: {bundle}\n{nodes}{addons}{metrics}{security}",
+        // The lab has no image of it.
+        metrics = nodes
+            .as_ref()
+            .map_or("", |_| "    metricsServer: {enabled: false}\n"),
         nodes = nodes.unwrap_or_default(),
         addons = if runs_pods(lab) { ADDONS } else { "" },
         security = if runs_pods(lab) {

@@ -13,7 +13,9 @@ use super::cluster::{KUBECONFIG, PORT, boot, form, how_to_use, status, write_pri
 use super::failed;
 use super::kubectl::kubectl;
 use super::wait::{print_progress, wait};
-use super::workload::{Scaling, Workload};
+use super::workload::{
+    Scaling, WEB_PORT, Workload, await_requests, await_withdrawal, browse, busy_node,
+};
 use crate::cli::{Format, LabDemoArgs};
 use crate::failure::Failure;
 use crate::output::{Output, line, table};
@@ -32,6 +34,9 @@ struct Event {
     connects: Tally,
     writes: Tally,
     reads: Tally,
+    /// The requests to the web application at the VIP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    web: Option<Tally>,
 }
 
 #[derive(Debug, Serialize)]
@@ -53,7 +58,7 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
         ..LabOptions::default()
     };
     let lab = boot(&args.lab.name, options, output)?;
-    form(&lab)?;
+    form(&lab, Some(WEB_PORT))?;
     print_progress("kubectl get namespaces, from outside the cluster through the VIP:")?;
     print_progress(&kubectl(&lab, &["get", "namespaces"])?)?;
     print_progress(&kubectl(&lab, &["get", "--raw", "/readyz"])?)?;
@@ -80,6 +85,7 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
 fn measure(lab: &Lab) -> Result<Report, Failure> {
     let context = failed("measure");
     let workload = Workload::deploy(lab)?;
+    let web = workload.is_some().then(|| browse(lab)).transpose()?;
     let mut probe = lab.client().exec("khactl").map_err(&context)?;
     probe.args(["lab", "probe", "--target", &format!("{VIP}:{PORT}")]);
     let probe = Measurement::start(probe).map_err(&context)?;
@@ -103,9 +109,19 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
         &mut moments,
         scale,
     )?;
+    let lost_node = web
+        .as_ref()
+        .filter(|_| lab.nodes().len() > 1)
+        .map(|web| lose_node(lab, web, &mut moments))
+        .transpose()?;
 
+    let requests = web.map(Measurement::stop).transpose().map_err(&context)?;
     let connects = probe.stop().map_err(&context)?;
     let written = write.stop().map_err(&context)?;
+    if let Some(node) = lost_node {
+        print_progress(&format!("bringing {node} back"))?;
+        lab.start(&node).map_err(&context)?;
+    }
     let events = moments
         .windows(2)
         .map(|pair| {
@@ -115,6 +131,9 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
                 connects: tally(&connects, SampleKind::Connect, from, to),
                 writes: tally(&written, SampleKind::Write, from, to),
                 reads: tally(&written, SampleKind::Read, from, to),
+                web: requests
+                    .as_ref()
+                    .map(|samples| tally(samples, SampleKind::Connect, from, to)),
             }
         })
         .filter(|event| !event.name.is_empty())
@@ -158,6 +177,25 @@ fn power_cycle<T>(
     wait_until_serving(write, now_us())?;
     moments.push((String::new(), now_us()));
     Ok(result)
+}
+
+/// Powers off a node of the web application, and waits until the others serve it alone. Returns that node, which is still off.
+fn lose_node(
+    lab: &Lab,
+    web: &Measurement,
+    moments: &mut Vec<(String, u64)>,
+) -> Result<String, Failure> {
+    let node = busy_node(lab)?;
+    print_progress(&format!("killing {node}, which runs Pods of web"))?;
+    let began_us = now_us();
+    moments.push((format!("{node} killed (runs Pods of web)"), began_us));
+    lab.kill(&node).map_err(failed("power off a node"))?;
+    await_withdrawal(lab, &node)?;
+    let took = Duration::from_micros(now_us().saturating_sub(began_us));
+    print_progress(&format!("its Pods left the Service after {took:.1?}"))?;
+    await_requests(web)?;
+    moments.push((String::new(), now_us()));
+    Ok(node)
 }
 
 fn wait_until_serving(write: &Measurement, from_us: u64) -> Result<(), Failure> {
@@ -234,15 +272,28 @@ fn render(report: &Report) -> String {
     };
     let counts = |tally: &Tally| format!("{} / {}", tally.ok, tally.failed);
     let rows = report.events.iter().map(|event| {
-        vec![
+        let mut row = vec![
             event.name.clone(),
             ms(&event.connects),
             counts(&event.connects),
             ms(&event.writes),
             counts(&event.writes),
             counts(&event.reads),
-        ]
+        ];
+        row.extend(event.web.iter().flat_map(|web| [ms(web), counts(web)]));
+        row
     });
+    let mut header = vec![
+        "EVENT",
+        "VIP OUTAGE",
+        "CONNECTS",
+        "WRITE OUTAGE",
+        "WRITES",
+        "READS",
+    ];
+    if report.events.iter().any(|event| event.web.is_some()) {
+        header.extend(["WEB OUTAGE", "REQUESTS"]);
+    }
     let deployment = report
         .deployment
         .as_ref()
@@ -250,17 +301,7 @@ fn render(report: &Report) -> String {
     format!(
         "\n{}\n\noutage: the longest time between two successes; counts: succeeded / failed\n\
          {} writes acknowledged, {} lost{}",
-        table(
-            &[
-                "EVENT",
-                "VIP OUTAGE",
-                "CONNECTS",
-                "WRITE OUTAGE",
-                "WRITES",
-                "READS"
-            ],
-            rows
-        ),
+        table(&header, rows),
         report.acknowledged,
         report.lost.len(),
         deployment.unwrap_or_default()
@@ -281,12 +322,14 @@ mod tests {
                     connects: counted(900, 130, 271_400),
                     writes: counted(50, 1, 1_204_000),
                     reads: counted(50, 0, 1_210_000),
+                    web: None,
                 },
                 Event {
                     name: "cp1 back".into(),
                     connects: counted(9000, 0, 4_000),
                     writes: counted(400, 0, 61_000),
                     reads: counted(400, 0, 63_000),
+                    web: None,
                 },
             ],
             acknowledged: 450,

@@ -1,10 +1,10 @@
-//! The demo's Deployment: it serves through the power cuts and is scaled while a control-plane host is down.
+//! The demo's web application: it serves at the VIP through the power cuts, and is scaled while a control-plane host is down.
 
 use std::fmt;
 use std::time::Duration;
 
 use khactl_lab::measure::{Measurement, SampleKind, Tally, now_us, tally};
-use khactl_lab::{BUSYBOX_IMAGE, Lab};
+use khactl_lab::{BUSYBOX_IMAGE, Lab, VIP};
 use serde::Serialize;
 
 use super::failed;
@@ -13,19 +13,22 @@ use super::wait::{print_progress, wait};
 use crate::failure::Failure;
 
 const DEPLOYMENT: &str = "deployment/web";
+pub(super) const WEB_PORT: u16 = 80;
 const NODE_PORT: u16 = 30080;
 const REPLICAS_BEFORE: u32 = 2;
 const REPLICAS_AFTER: u32 = 4;
 const SERVING_WITHIN: Duration = Duration::from_mins(1);
+/// After a node's loss, the application counts as serving once it has answered this many requests.
+const REQUESTS_AFTER: usize = 50;
 
-/// The Deployment, and a client that keeps connecting to its Service.
+/// The Deployment, and a client that keeps connecting to its Service's node port.
 pub(super) struct Workload<'a> {
     lab: &'a Lab,
     probe: Measurement,
     serving_since_us: u64,
 }
 
-/// The result, with the connections since before the first power cut.
+/// The result, with the connections to the node port since before the first power cut.
 #[derive(Debug, Serialize)]
 pub(super) struct Scaling {
     host_down: String,
@@ -63,6 +66,8 @@ impl<'a> Workload<'a> {
             lab,
             &["create", "service", "nodeport", "web", "--tcp=80", &port],
         )?;
+        let balanced = r#"{"spec": {"type": "LoadBalancer"}}"#;
+        kubectl(lab, &["patch", "service/web", "--patch", balanced])?;
         scale_to(lab, REPLICAS_BEFORE)?;
 
         let context = failed("connect to the Deployment");
@@ -103,6 +108,48 @@ impl<'a> Workload<'a> {
             ),
         })
     }
+}
+
+/// Starts a client that keeps requesting the page at the VIP, and returns when it is served.
+pub(super) fn browse(lab: &Lab) -> Result<Measurement, Failure> {
+    let context = failed("request the page at the VIP");
+    let target = format!("{VIP}:{WEB_PORT}");
+    let mut probe = lab.client().exec("khactl").map_err(&context)?;
+    probe.args([
+        "lab",
+        "probe",
+        "--http",
+        "--target",
+        &target,
+        "--every-ms",
+        "20",
+    ]);
+    let client = Measurement::start(probe).map_err(&context)?;
+    await_requests(&client)?;
+    print_progress(&format!("web answers at http://{VIP}"))?;
+    print_progress(&kubectl(lab, &["get", "service/web"])?)?;
+    Ok(client)
+}
+
+/// The node of one of the Pods.
+pub(super) fn busy_node(lab: &Lab) -> Result<String, Failure> {
+    let first = "-o=jsonpath={.items[0].spec.nodeName}";
+    kubectl(lab, &["get", "pods", "--selector=app=web", first])
+}
+
+/// Waits until a lost node's Pods have left the Service.
+pub(super) fn await_withdrawal(lab: &Lab, node: &str) -> Result<(), Failure> {
+    let on_node = format!("--field-selector=spec.nodeName={node}");
+    let unready = ["--for=condition=Ready=false", "--timeout=2m"];
+    let pods = ["wait", "pods", "--selector=app=web", &on_node];
+    kubectl(lab, &[&pods[..], &unready[..]].concat()).map(drop)
+}
+
+pub(super) fn await_requests(client: &Measurement) -> Result<(), Failure> {
+    let from_us = now_us();
+    wait("web answers at the VIP", SERVING_WITHIN, || {
+        (client.successes_since(SampleKind::Connect, from_us) >= REQUESTS_AFTER).then_some(())
+    })
 }
 
 fn scale_to(lab: &Lab, replicas: u32) -> Result<(), Failure> {
