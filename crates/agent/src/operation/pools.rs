@@ -1,7 +1,6 @@
 //! Moves a node between pools, and checks that a new spec fits the pools' nodes and tokens.
 
 use khactl_errors::codes;
-use khactl_host::bundle::host_arch;
 use khactl_model::spec::{ClusterSpec, NodesSpec};
 use khactl_model::state::{ClusterState, Placement, PoolCommand};
 use khactl_plan::nodes::pools::{move_note, users};
@@ -109,14 +108,17 @@ pub(crate) async fn move_node(
     if state.pool_of(name) == pool {
         return Ok(v1::MoveNodeResponse::default());
     }
-    let placed = state.nodes.pools.nodes.get(name);
-    let arch = placed.map_or(host_arch(), |node| node.arch.as_str());
-    require_arch(MOVE, section.bundle_for(pool), (name, arch)).await?;
+    let arch = if let Some(placed) = state.nodes.pools.nodes.get(name) {
+        placed.arch.clone()
+    } else {
+        bundle::nodes::require(MOVE, &section.bundle).await?.arch
+    };
+    require_arch(MOVE, section.bundle_for(pool), (name, &arch)).await?;
     let command = PoolCommand::Move {
         name: name.to_owned(),
         to: pool.map(|pool| Placement {
             pool: pool.to_owned(),
-            arch: arch.to_owned(),
+            arch,
         }),
     };
     let moved = cluster.propose(actor, command.into()).await;

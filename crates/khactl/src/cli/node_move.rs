@@ -9,7 +9,7 @@ pub struct NodeMoveArgs {
     /// The node, from `khactl node list`
     pub name: String,
     /// A pool of `spec.nodes.pools`
-    #[arg(long, value_name = "NAME", required_unless_present = "no_pool", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "POOL", required_unless_present = "no_pool", value_parser = NonEmptyStringValueParser::new())]
     pub pool: Option<String>,
     /// Take the node out of its pool
     #[arg(long, conflicts_with = "pool")]

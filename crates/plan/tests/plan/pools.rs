@@ -65,7 +65,9 @@ fn pooled() -> FakeCluster {
 /// Returns the nodes that had a turn, and the most that had one at the same time. The fake cluster checks each pool's limit.
 fn observe(cluster: &mut FakeCluster) -> (String, usize) {
     let (mut drained, mut most) = (BTreeSet::new(), 0);
-    for _ in 0..60 {
+    for round in 0..72 {
+        // Turns overlap only if a drain takes time.
+        cluster.nodes.budget_blocks = round < 12;
         cluster.round();
         let mut current = NODES.to_vec();
         current.retain(|name| cluster.state.node_turn(name).is_some());

@@ -26,8 +26,8 @@ fn import_foreign(cluster: &Cluster, host: &str, version: &str) -> String {
         host,
         &format!(
             "cd \"$(mktemp -d)\" && mkdir from && for name in {names}; do printf '{header}' >from/$name; done && \
-             khactl bundle create --nodes --kubernetes {version} --arch {arch} --from \"$PWD/from\" --out nodes.tar.zst && \
-             khactl bundle import nodes.tar.zst"
+             khactl bundle create --nodes --kubernetes {version} --arch {arch} --from \"$PWD/from\" --out nodes.tar.gz && \
+             khactl bundle import nodes.tar.gz"
         ),
     );
     format!("{STORE}/nodes-{version}-{arch}")
