@@ -2,7 +2,7 @@
 
 sections! {
     "KHA480x: registries and proxies",
-    "These codes concern [how nodes pull images](registries.md)." {
+    "These codes concern [how nodes pull images](operating/registries.md)." {
         NODE_FILE_INVALID = "KHA4800",
             "A file that `spec.nodes.registries` or `spec.nodes.proxy` names is unreadable or too large, or has the wrong content.",
             "Put the file on the member that runs the command, or correct it. Nothing was changed.";
