@@ -31,8 +31,9 @@ pub struct StatefulWriter<'a> {
 }
 
 impl<'a> StatefulWriter<'a> {
-    /// Creates the StatefulSet `db`, and waits until `db-0` writes.
+    /// Creates the StatefulSet `db`, and waits until `db-0` writes. Also creates the client Pods, which check a node that has returned.
     pub fn deploy(cluster: &'a Cluster) -> Result<Self> {
+        cluster.deploy_client_pods();
         let writer = Self {
             cluster,
             volume: tempfile::tempdir()?,

@@ -1,6 +1,7 @@
 //! A StatefulSet's Pod leaves a lost node, and two copies of it never write at the same time. The fence agents are Debian's, and the
 //! BMC simulators really switch the lab's nodes.
 
+use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
@@ -183,7 +184,7 @@ fn remove_fences_first(
     NodeLoss::Partition.inflict(cluster, &old.node)?;
     cluster.await_node(&old.node, "is silent", |found| found.state == "silent");
     check_unfenced(cluster, &old.node, &old.pod_uid)?;
-    let removal = khactl(cluster, &format!("remove {}", old.node));
+    let removal = khactl(cluster, &format!("remove {} --yes", old.node));
     ensure!(
         removal.is_ok() && !removal.to_string().contains("twice"),
         "{removal}"
@@ -223,8 +224,14 @@ fn the_check_switches_nothing(cluster: &Cluster, fencing: &Fencing<'_>) -> Resul
 /// The PIDs of the fence agents that run on a member.
 fn agents_on(cluster: &Cluster, host: &str) -> Vec<u32> {
     let processes = cluster.host(host).processes().into_iter();
-    let agents = processes.filter(|process| process.name.starts_with("fence_"));
-    agents.map(|process| process.pid).collect()
+    let is_agent = |pid: &u32| {
+        fs::read_to_string(format!("/proc/{pid}/cmdline"))
+            .is_ok_and(|line| line.contains("/fence_"))
+    };
+    processes
+        .map(|process| process.pid)
+        .filter(is_agent)
+        .collect()
 }
 
 fn a_hanging_command_ends_with_its_timeout_or_its_leader(
