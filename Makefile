@@ -9,7 +9,7 @@ ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
 # Tests in these binaries need root, namespaces or whole control planes.
 PRIVILEGED := binary(/^(root_|e2e$$)/)
-# End-to-end tests that only `make test-all` runs. docs/testing.md says why.
+# End-to-end tests that only `make test-all` runs. docs/internals/testing.md says why.
 ROLLOUT := (binary(e2e) and test(/^rollout::/))
 UPGRADE := (binary(e2e) and test(/^upgrade::/))
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or test(/(^|::)long_/))
@@ -27,7 +27,8 @@ PER_RELEASE := test(/^(cluster|supervision|config)::/)
 ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
 SHELLCHECKED := scripts/arm64 scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
-  tests/tests/e2e/firewalld.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
+  packaging/fence-agent scripts/bmc tests/bmc/recipe.sh \
+  tests/tests/e2e/firewalld.sh tests/tests/e2e/nodes/registries.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
   scripts/conformance scripts/debian-packages scripts/machine-* tests/conformance/*.sh
 KHACTL_NODES ?= $(or $(KHACTL_WORKERS),2)
@@ -65,7 +66,7 @@ package-arm64: ## cross-compile the packages for arm64 into arm64/packages/ in t
 test-arm64: build package-arm64 ## run three arm64 agents under qemu-user (as root)
 	@scripts/arm64 test
 
-lab: build kube ## start three hosts and two nodes, kill the VIP holder and the leader, print the outage, scale a Deployment
+lab: build kube ## start three hosts and two nodes, kill the VIP holder, the leader and a node, print the outage of the API and of a web application
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
 
 test: setup rocksdb kube ## unit, property and root tests, and the short end-to-end tests (as root)
@@ -79,6 +80,7 @@ test-long: setup rocksdb kube ## the tests of `make test` with repetitions and e
 	@scripts/setup browser
 	@scripts/browser setup
 	@scripts/oidc setup
+	@scripts/bmc setup
 	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test '$(IN_GROUP) and not ($(ROLLOUT) or $(UPGRADE))'
 
 test-bench: setup rocksdb ## unit tests of the benchmarks, which `make test` does not compile
@@ -99,7 +101,7 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@echo "lint: lints"
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
-	@scripts/python-lint scripts/bench-backup.py crates/lab/src/impair/delay.py $(patsubst %,ansible/tests/%_test.py,join node routed) tests/conformance/*.py
+	@scripts/python-lint scripts/bench-backup.py crates/lab/src/impair/delay.py tests/bmc/simulator.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,fencing join node node_settings routed) tests/conformance/*.py
 	@python3 -B tests/conformance/report_test.py --quiet
 	@scripts/vocabulary
 	@scripts/browser lint
@@ -157,10 +159,11 @@ bench-operations: build kube package ## measure what writers and watches notice 
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-operations
 
 bench-nodes: build kube package ## measure a node's join, its idle agent, a Pod's watch over a lost host, and 1,000 simulated node agents
+	@scripts/bmc setup
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-nodes
 
-bench-routed: setup build kube package ## measure a routed VIP's outage after a lost holder and in a handover, with and without BFD; writes docs/routed.md
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover routed --into docs/routed.md
+bench-routed: setup build kube package ## measure a routed VIP's outage after a lost holder and in a handover, with and without BFD; writes docs/operating/routed.md
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover routed --into docs/operating/routed.md
 
 test-releases: setup rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
@@ -171,9 +174,11 @@ soak: build kube ## long-running tests: a thousand crashes, a kill at every step
 	@scripts/setup browser
 	@scripts/browser setup
 	@scripts/oidc setup
+	@scripts/bmc setup
 	@KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 NEXTEST_PROFILE=soak scripts/test '$(PRIVILEGED) or test(/^simulation::/)'
 
 chaos: setup build kube ## random faults and commands under a writer and the VIP oracle (KHACTL_CHAOS_MINUTES, KHACTL_SEED; as root)
+	@scripts/bmc setup
 	@$(ENV); cargo build --locked --workspace --bin khactl-chaos --test root_realtime
 	@$(ENV); "$$CARGO_TARGET_DIR/debug/khactl-chaos" --logs "$$KHACTL_CACHE/chaos"
 

@@ -14,7 +14,7 @@ tests:
             exp_annotations:
               summary: A control-plane host is down
               description: Prometheus cannot scrape the agent at cp1.
-              runbook_url: docs/runbooks.md#khactlhostdown
+              runbook_url: docs/recovering/runbooks.md#khactlhostdown
 
   - name: KhactlHostDown skips only the host in maintenance
     interval: 15s
@@ -33,7 +33,7 @@ tests:
             exp_annotations:
               summary: A control-plane host is down
               description: Prometheus cannot scrape the agent at a2.
-              runbook_url: docs/runbooks.md#khactlhostdown
+              runbook_url: docs/recovering/runbooks.md#khactlhostdown
 
   - name: KhactlNodesUnavailable fires alone, and not for maintenance
     interval: 15s
@@ -41,6 +41,7 @@ tests:
       - {series: 'khactl_nodes{cluster="prod", instance="cp1", state="silent"}', values: 2x60}
       - {series: 'khactl_nodes{cluster="prod", instance="cp1", state="maintenance"}', values: 1x60}
       - {series: 'khactl_problems{cluster="prod", instance="cp1", code="KHA4501"}', values: 2x60}
+      - {series: 'khactl_problems{cluster="prod", instance="cp1", code="KHA4600"}', values: 1x60}
     alert_rule_test:
       - alertname: KhactlProblem
         eval_time: 12m
@@ -51,7 +52,7 @@ tests:
             exp_annotations:
               summary: Nodes are unavailable
               description: At least one node has been silent for five minutes.
-              runbook_url: docs/runbooks.md#khactlnodesunavailable
+              runbook_url: docs/recovering/runbooks.md#khactlnodesunavailable
 
   - name: KhactlHostImpaired fires alone, across a change of leader, and not for maintenance
     interval: 15s
@@ -73,7 +74,7 @@ tests:
             exp_annotations:
               summary: A control-plane host is impaired
               description: "cp1 works much worse than the other hosts. Cause: disk."
-              runbook_url: docs/runbooks.md#khactlhostimpaired
+              runbook_url: docs/recovering/runbooks.md#khactlhostimpaired
 
   - name: KhactlLinkImpaired fires while the kind of fault changes, and not for the links of a dead host
     interval: 15s
@@ -94,7 +95,7 @@ tests:
             exp_annotations:
               summary: A link between two members is impaired
               description: The link from cp1 to cp2 is down, slow or lossy, drops large packets or blocks a port.
-              runbook_url: docs/runbooks.md#khactllinkimpaired
+              runbook_url: docs/recovering/runbooks.md#khactllinkimpaired
 
   - name: KhactlGatewayLost fires alone
     interval: 15s
@@ -112,7 +113,7 @@ tests:
             exp_annotations:
               summary: A host has lost its gateway
               description: cp1 does not reach its gateway, so clients behind it cannot reach a VIP on that host.
-              runbook_url: docs/runbooks.md#khactlgatewaylost
+              runbook_url: docs/recovering/runbooks.md#khactlgatewaylost
 
   - name: KhactlNoLeader fires
     interval: 1m
@@ -126,7 +127,7 @@ tests:
             exp_annotations:
               summary: The agents have no leader
               description: No reachable agent has a Raft leader. Changes, repairs and certificate renewals have stopped.
-              runbook_url: docs/runbooks.md#khactlnoleader
+              runbook_url: docs/recovering/runbooks.md#khactlnoleader
 
   - name: KhactlLeaderFlapping fires
     interval: 1m
@@ -141,7 +142,7 @@ tests:
             exp_annotations:
               summary: The Raft leader changes often
               description: The leader changed at least five times in 15 minutes.
-              runbook_url: docs/runbooks.md#khactlleaderflapping
+              runbook_url: docs/recovering/runbooks.md#khactlleaderflapping
 
   - name: KhactlPeerUnreachable fires
     interval: 1m
@@ -156,7 +157,7 @@ tests:
             exp_annotations:
               summary: Running hosts cannot reach each other
               description: Lease traffic on 9443/udp does not arrive between some hosts, so the VIP may not fail over.
-              runbook_url: docs/runbooks.md#khactlpeerunreachable
+              runbook_url: docs/recovering/runbooks.md#khactlpeerunreachable
 
   - name: KhactlVipNotHeld fires
     interval: 1m
@@ -173,7 +174,7 @@ tests:
             exp_annotations:
               summary: No host holds the VIP
               description: No reachable host holds the VIP, so clients cannot reach the Kubernetes API through it.
-              runbook_url: docs/runbooks.md#khactlvipnotheld
+              runbook_url: docs/recovering/runbooks.md#khactlvipnotheld
 
   - name: KhactlVipFlapping fires
     interval: 1m
@@ -187,7 +188,7 @@ tests:
             exp_annotations:
               summary: The VIP moves often
               description: The VIP was acquired at least five times in 15 minutes. Each move breaks client connections.
-              runbook_url: docs/runbooks.md#khactlvipflapping
+              runbook_url: docs/recovering/runbooks.md#khactlvipflapping
 
   - name: KhactlBalancerNearLimit fires
     interval: 1m
@@ -202,7 +203,7 @@ tests:
             exp_annotations:
               summary: A balancer is near its connection limit
               description: The balancer at cp1 uses more than 80% of its connection limit.
-              runbook_url: docs/runbooks.md#khactlbalancernearlimit
+              runbook_url: docs/recovering/runbooks.md#khactlbalancernearlimit
 
   - name: KhactlComponentCrashLooping fires
     interval: 1m
@@ -216,7 +217,7 @@ tests:
             exp_annotations:
               summary: A component keeps exiting
               description: etcd at cp1 exited unexpectedly at least three times in 15 minutes.
-              runbook_url: docs/runbooks.md#khactlcomponentcrashlooping
+              runbook_url: docs/recovering/runbooks.md#khactlcomponentcrashlooping
 
   - name: KhactlComponentNotReady fires
     interval: 1m
@@ -230,7 +231,7 @@ tests:
             exp_annotations:
               summary: A component is not ready
               description: etcd at cp1 has not been ready for five minutes.
-              runbook_url: docs/runbooks.md#khactlcomponentnotready
+              runbook_url: docs/recovering/runbooks.md#khactlcomponentnotready
 
   - name: KhactlEtcdNoLeader fires
     interval: 1m
@@ -246,7 +247,7 @@ tests:
             exp_annotations:
               summary: etcd has no leader
               description: No reachable etcd member has a leader, so the Kubernetes API cannot write.
-              runbook_url: docs/runbooks.md#khactletcdnoleader
+              runbook_url: docs/recovering/runbooks.md#khactletcdnoleader
 
   - name: KhactlEtcdAlarm fires
     interval: 1m
@@ -260,7 +261,7 @@ tests:
             exp_annotations:
               summary: etcd has an alarm
               description: etcd has raised NOSPACE and refuses writes.
-              runbook_url: docs/runbooks.md#khactletcdalarm
+              runbook_url: docs/recovering/runbooks.md#khactletcdalarm
 
   - name: KhactlEtcdNearQuota fires
     interval: 1m
@@ -275,7 +276,7 @@ tests:
             exp_annotations:
               summary: etcd is near its quota
               description: The database of an etcd member exceeds 80% of its quota. At the quota, writes fail.
-              runbook_url: docs/runbooks.md#khactletcdnearquota
+              runbook_url: docs/recovering/runbooks.md#khactletcdnearquota
 
   - name: KhactlCertificateExpiring fires
     interval: 1m
@@ -289,7 +290,7 @@ tests:
             exp_annotations:
               summary: A certificate expires soon
               description: The certificate apiserver expires within 30 days, or has expired.
-              runbook_url: docs/runbooks.md#khactlcertificateexpiring
+              runbook_url: docs/recovering/runbooks.md#khactlcertificateexpiring
 
   - name: KhactlOperationStalled fires
     interval: 1m
@@ -304,7 +305,7 @@ tests:
             exp_annotations:
               summary: An operation has not finished
               description: The upgrade operation started more than two hours ago, and is still running or paused.
-              runbook_url: docs/runbooks.md#khactloperationstalled
+              runbook_url: docs/recovering/runbooks.md#khactloperationstalled
 
   - name: KhactlBackupOverdue fires
     interval: 1m
@@ -319,7 +320,7 @@ tests:
             exp_annotations:
               summary: A full backup is overdue
               description: A scheduled full backup is more than 15 minutes late.
-              runbook_url: docs/runbooks.md#khactlbackupoverdue
+              runbook_url: docs/recovering/runbooks.md#khactlbackupoverdue
 
   - name: KhactlBackupShippingStalled fires
     interval: 1m
@@ -335,7 +336,7 @@ tests:
             exp_annotations:
               summary: Continuous backup has stalled
               description: No backup target has received the changes of the last ten minutes.
-              runbook_url: docs/runbooks.md#khactlbackupshippingstalled
+              runbook_url: docs/recovering/runbooks.md#khactlbackupshippingstalled
 
   - name: KhactlDrillFailed fires
     interval: 1m
@@ -352,7 +353,7 @@ tests:
             exp_annotations:
               summary: The last restore drill failed
               description: The last drill could not restore the newest backup.
-              runbook_url: docs/runbooks.md#khactldrillfailed
+              runbook_url: docs/recovering/runbooks.md#khactldrillfailed
 
   - name: KhactlProblem fires
     interval: 1m
@@ -368,7 +369,7 @@ tests:
             exp_annotations:
               summary: The cluster has a problem
               description: khactl status has reported KHA3250 for ten minutes.
-              runbook_url: docs/runbooks.md#khactlproblem
+              runbook_url: docs/recovering/runbooks.md#khactlproblem
 
   - name: The cluster label is optional
     interval: 1m
@@ -383,7 +384,7 @@ tests:
             exp_annotations:
               summary: A full backup is overdue
               description: A scheduled full backup is more than 15 minutes late.
-              runbook_url: docs/runbooks.md#khactlbackupoverdue
+              runbook_url: docs/recovering/runbooks.md#khactlbackupoverdue
 
   - name: Another cluster's leader hides nothing
     interval: 1m
@@ -398,7 +399,7 @@ tests:
             exp_annotations:
               summary: The agents have no leader
               description: No reachable agent has a Raft leader. Changes, repairs and certificate renewals have stopped.
-              runbook_url: docs/runbooks.md#khactlnoleader
+              runbook_url: docs/recovering/runbooks.md#khactlnoleader
 
   - name: Nothing fires on an idle cluster, on followers, or when the leader and the VIP move as a backup is due
     interval: 1m

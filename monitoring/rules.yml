@@ -1,4 +1,4 @@
-# Prometheus alerts for khactl. docs/runbooks.md explains each; scripts/monitoring-lint checks and tests them.
+# Prometheus alerts for khactl. docs/recovering/runbooks.md explains each; scripts/monitoring-lint checks and tests them.
 # Cluster-wide rules aggregate by the target label `cluster`, which is optional if Prometheus watches only one cluster.
 groups:
   - name: khactl
@@ -16,7 +16,7 @@ groups:
         annotations:
           summary: A control-plane host is down
           description: Prometheus cannot scrape the agent at {{ $labels.instance }}.
-          runbook_url: docs/runbooks.md#khactlhostdown
+          runbook_url: docs/recovering/runbooks.md#khactlhostdown
 
       - alert: KhactlNoLeader
         expr: max by (cluster) (khactl_raft_has_leader) == 0
@@ -25,7 +25,7 @@ groups:
         annotations:
           summary: The agents have no leader
           description: No reachable agent has a Raft leader. Changes, repairs and certificate renewals have stopped.
-          runbook_url: docs/runbooks.md#khactlnoleader
+          runbook_url: docs/recovering/runbooks.md#khactlnoleader
 
       # A change of leader shows on two hosts.
       - alert: KhactlLeaderFlapping
@@ -35,7 +35,7 @@ groups:
         annotations:
           summary: The Raft leader changes often
           description: The leader changed at least five times in 15 minutes.
-          runbook_url: docs/runbooks.md#khactlleaderflapping
+          runbook_url: docs/recovering/runbooks.md#khactlleaderflapping
 
       - alert: KhactlPeerUnreachable
         expr: |
@@ -48,7 +48,7 @@ groups:
         annotations:
           summary: Running hosts cannot reach each other
           description: Lease traffic on 9443/udp does not arrive between some hosts, so the VIP may not fail over.
-          runbook_url: docs/runbooks.md#khactlpeerunreachable
+          runbook_url: docs/recovering/runbooks.md#khactlpeerunreachable
 
       # In these three rules, the one-minute window bridges a change of leader.
       - alert: KhactlHostImpaired
@@ -60,7 +60,7 @@ groups:
         annotations:
           summary: A control-plane host is impaired
           description: "{{ $labels.host }} works much worse than the other hosts. Cause: {{ $labels.cause }}."
-          runbook_url: docs/runbooks.md#khactlhostimpaired
+          runbook_url: docs/recovering/runbooks.md#khactlhostimpaired
 
       # The links of a dead or impaired host are bad too. KHA3111 says that a link itself is at fault.
       - alert: KhactlLinkImpaired
@@ -72,7 +72,7 @@ groups:
         annotations:
           summary: A link between two members is impaired
           description: The link from {{ $labels.from }} to {{ $labels.to }} is down, slow or lossy, drops large packets or blocks a port.
-          runbook_url: docs/runbooks.md#khactllinkimpaired
+          runbook_url: docs/recovering/runbooks.md#khactllinkimpaired
 
       - alert: KhactlGatewayLost
         expr: |
@@ -84,7 +84,7 @@ groups:
         annotations:
           summary: A host has lost its gateway
           description: "{{ $labels.host }} does not reach its gateway, so clients behind it cannot reach a VIP on that host."
-          runbook_url: docs/runbooks.md#khactlgatewaylost
+          runbook_url: docs/recovering/runbooks.md#khactlgatewaylost
 
       # khavip keeps the VIP without khad, so a host that is heard but not scraped may be the holder.
       - alert: KhactlVipNotHeld
@@ -97,7 +97,7 @@ groups:
         annotations:
           summary: No host holds the VIP
           description: No reachable host holds the VIP, so clients cannot reach the Kubernetes API through it.
-          runbook_url: docs/runbooks.md#khactlvipnotheld
+          runbook_url: docs/recovering/runbooks.md#khactlvipnotheld
 
       - alert: KhactlVipFlapping
         expr: sum by (cluster) (increase(khactl_vip_acquisitions_total[15m])) >= 5
@@ -106,7 +106,7 @@ groups:
         annotations:
           summary: The VIP moves often
           description: The VIP was acquired at least five times in 15 minutes. Each move breaks client connections.
-          runbook_url: docs/runbooks.md#khactlvipflapping
+          runbook_url: docs/recovering/runbooks.md#khactlvipflapping
 
       - alert: KhactlBalancerNearLimit
         expr: khactl_balancer_connections / (khactl_balancer_connections_limit > 0) > 0.8
@@ -115,7 +115,7 @@ groups:
         annotations:
           summary: A balancer is near its connection limit
           description: The balancer at {{ $labels.instance }} uses more than 80% of its connection limit.
-          runbook_url: docs/runbooks.md#khactlbalancernearlimit
+          runbook_url: docs/recovering/runbooks.md#khactlbalancernearlimit
 
       - alert: KhactlComponentCrashLooping
         expr: increase(khactl_component_exits_total[15m]) >= 3 unless on (cluster, instance) khactl:planned_downtime
@@ -123,7 +123,7 @@ groups:
         annotations:
           summary: A component keeps exiting
           description: "{{ $labels.component }} at {{ $labels.instance }} exited unexpectedly at least three times in 15 minutes."
-          runbook_url: docs/runbooks.md#khactlcomponentcrashlooping
+          runbook_url: docs/recovering/runbooks.md#khactlcomponentcrashlooping
 
       - alert: KhactlComponentNotReady
         expr: |
@@ -136,7 +136,7 @@ groups:
         annotations:
           summary: A component is not ready
           description: "{{ $labels.component }} at {{ $labels.instance }} has not been ready for five minutes."
-          runbook_url: docs/runbooks.md#khactlcomponentnotready
+          runbook_url: docs/recovering/runbooks.md#khactlcomponentnotready
 
       # A member that does not answer has no etcd series, and counts as having no leader.
       - alert: KhactlEtcdNoLeader
@@ -148,7 +148,7 @@ groups:
         annotations:
           summary: etcd has no leader
           description: No reachable etcd member has a leader, so the Kubernetes API cannot write.
-          runbook_url: docs/runbooks.md#khactletcdnoleader
+          runbook_url: docs/recovering/runbooks.md#khactletcdnoleader
 
       - alert: KhactlEtcdAlarm
         expr: max by (cluster, alarm) (khactl_etcd_alarm) == 1
@@ -157,7 +157,7 @@ groups:
         annotations:
           summary: etcd has an alarm
           description: etcd has raised {{ $labels.alarm }} and refuses writes.
-          runbook_url: docs/runbooks.md#khactletcdalarm
+          runbook_url: docs/recovering/runbooks.md#khactletcdalarm
 
       - alert: KhactlEtcdNearQuota
         expr: |
@@ -168,7 +168,7 @@ groups:
         annotations:
           summary: etcd is near its quota
           description: The database of an etcd member exceeds 80% of its quota. At the quota, writes fail.
-          runbook_url: docs/runbooks.md#khactletcdnearquota
+          runbook_url: docs/recovering/runbooks.md#khactletcdnearquota
 
       - alert: KhactlCertificateExpiring
         expr: min by (cluster, certificate) (khactl_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
@@ -177,7 +177,7 @@ groups:
         annotations:
           summary: A certificate expires soon
           description: The certificate {{ $labels.certificate }} expires within 30 days, or has expired.
-          runbook_url: docs/runbooks.md#khactlcertificateexpiring
+          runbook_url: docs/recovering/runbooks.md#khactlcertificateexpiring
 
       # Only the leader's journal counts: a partitioned host's can be old.
       - alert: KhactlOperationStalled
@@ -189,7 +189,7 @@ groups:
         annotations:
           summary: An operation has not finished
           description: The {{ $labels.kind }} operation started more than two hours ago, and is still running or paused.
-          runbook_url: docs/runbooks.md#khactloperationstalled
+          runbook_url: docs/recovering/runbooks.md#khactloperationstalled
 
       # Backup and drill rules take the newest value of all hosts, because a partitioned host's can be old.
       - alert: KhactlBackupOverdue
@@ -201,7 +201,7 @@ groups:
         annotations:
           summary: A full backup is overdue
           description: A scheduled full backup is more than 15 minutes late.
-          runbook_url: docs/runbooks.md#khactlbackupoverdue
+          runbook_url: docs/recovering/runbooks.md#khactlbackupoverdue
 
       - alert: KhactlBackupShippingStalled
         expr: |
@@ -214,7 +214,7 @@ groups:
         annotations:
           summary: Continuous backup has stalled
           description: No backup target has received the changes of the last ten minutes.
-          runbook_url: docs/runbooks.md#khactlbackupshippingstalled
+          runbook_url: docs/recovering/runbooks.md#khactlbackupshippingstalled
 
       - alert: KhactlDrillFailed
         expr: |
@@ -226,17 +226,17 @@ groups:
         annotations:
           summary: The last restore drill failed
           description: The last drill could not restore the newest backup.
-          runbook_url: docs/runbooks.md#khactldrillfailed
+          runbook_url: docs/recovering/runbooks.md#khactldrillfailed
 
       # The one-minute window bridges a change of leader.
       - alert: KhactlNodesUnavailable
-        expr: max by (cluster, state) (max_over_time(khactl_nodes{state=~"silent|not-ready"}[1m])) > 0
+        expr: max by (cluster, state) (max_over_time(khactl_nodes{state=~"silent|not-ready|fenced"}[1m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: Nodes are unavailable
           description: At least one node has been {{ $labels.state }} for five minutes.
-          runbook_url: docs/runbooks.md#khactlnodesunavailable
+          runbook_url: docs/recovering/runbooks.md#khactlnodesunavailable
 
       # Everything else that `khactl status` reports. The one-minute window bridges a change of leader.
       - alert: KhactlProblem
@@ -251,7 +251,7 @@ groups:
             and on (cluster) ALERTS{alertstate="firing", alertname=~"Khactl(HostImpaired|LinkImpaired|GatewayLost)"}
           )
           unless on (cluster, code) (
-            max_over_time(khactl_problems{code=~"KHA450[12]"}[1m])
+            max_over_time(khactl_problems{code=~"KHA(450[12]|4600|4625)"}[1m])
             and on (cluster) ALERTS{alertstate="firing", alertname="KhactlNodesUnavailable"}
           )
         for: 10m
@@ -259,4 +259,4 @@ groups:
         annotations:
           summary: The cluster has a problem
           description: khactl status has reported {{ $labels.code }} for ten minutes.
-          runbook_url: docs/runbooks.md#khactlproblem
+          runbook_url: docs/recovering/runbooks.md#khactlproblem

@@ -3,7 +3,7 @@
 mod api_clients;
 mod http2;
 mod moves;
-mod pod_clients;
+pub(crate) mod pod_clients;
 mod summary;
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};

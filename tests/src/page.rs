@@ -15,7 +15,7 @@ pub struct Block {
 /// The blocks of one section.
 #[track_caller]
 pub fn quick_start(section: &str) -> Vec<Block> {
-    let page = repository().join("docs/quick-start.md");
+    let page = repository().join("docs/getting-started/quick-start.md");
     let text = fs::read_to_string(page).expect("the page");
     let Some((_, rest)) = text.split_once(&format!("\n## {section}\n")) else {
         panic!("the quick start has no section {section:?}");

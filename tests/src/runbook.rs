@@ -11,7 +11,7 @@ impl Cluster {
     /// Returns what the last block printed.
     #[track_caller]
     pub fn follow_runbook(&self, section: &str, values: &[(&str, &str)]) -> String {
-        let page = repository().join("docs/disaster-recovery.md");
+        let page = repository().join("docs/recovering/disaster-recovery.md");
         let page = fs::read_to_string(page).expect("the runbook");
         let Some(text) = page.split("\n## ").find(|text| text.starts_with(section)) else {
             panic!("the runbook has no section {section:?}");

@@ -1,5 +1,8 @@
 //! What the node service and the loops for nodes share.
 
+pub(crate) mod fence_command;
+mod file_checks;
+pub(crate) mod files;
 pub(crate) mod hub;
 pub(crate) mod local;
 
@@ -12,7 +15,7 @@ pub(crate) fn disabled(context: &str) -> AgentError {
         codes::NODE_SERVICE_DISABLED,
         context,
         "the cluster's spec has no `nodes` section",
-        "add spec.nodes with `khactl config apply` (docs/nodes.md), or use `--role worker` for a node that joins with kubeadm",
+        "add spec.nodes with `khactl config apply` (docs/getting-started/nodes.md), or use `--role worker` for a node that joins with kubeadm",
     )
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod company_ca;
 pub(crate) mod configure;
 pub(crate) mod drain;
 mod expired_ca;
+pub(crate) mod fence;
 mod follow;
 pub(crate) mod import;
 pub(crate) mod init;
@@ -14,6 +15,7 @@ pub(crate) mod join;
 pub(crate) mod leave;
 pub(crate) mod maintenance;
 pub(crate) mod manifests;
+pub(crate) mod pools;
 mod progress;
 pub(crate) mod reboot;
 pub(crate) mod recover;
@@ -40,7 +42,7 @@ use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
 use crate::state::member_record::MemberRecord;
 use crate::time;
-use progress::{Progress, STEP_TIMEOUT, WAITING_EVERY};
+use progress::{Progress, WAITING_EVERY};
 
 pub(crate) use progress::ProgressSender;
 
@@ -155,8 +157,8 @@ async fn lock_membership<'a>(
         return Ok(guard);
     }
     let other = "another init, join or recover is in progress on this host";
-    let deadline = khactl_sys::clock::boottime() + STEP_TIMEOUT;
-    while khactl_sys::clock::boottime() < deadline {
+    let began = khactl_sys::clock::boottime();
+    while !progress.has_timed_out(began, khactl_sys::clock::boottime()) {
         let message = format!("{other}: `khactl status` shows its progress");
         progress.waiting("check", &message).await;
         if let Ok(guard) = tokio::time::timeout(WAITING_EVERY, agent.operation.lock()).await {

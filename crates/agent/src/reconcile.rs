@@ -18,6 +18,7 @@ pub(crate) mod placement_loop;
 pub(crate) mod prober;
 pub(crate) mod recorder;
 pub(crate) mod rotation;
+pub(crate) mod services;
 pub(crate) mod takeover;
 pub(crate) mod vip_loop;
 pub(crate) mod vip_route;

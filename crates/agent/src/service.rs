@@ -17,6 +17,7 @@ mod monitoring;
 mod node_list;
 pub(crate) mod node_service;
 pub(crate) mod peer;
+mod pools;
 mod tokens;
 mod upgrade;
 mod users;

@@ -67,6 +67,14 @@ impl Store {
         name: Option<&str>,
         wanted: Option<&str>,
     ) -> Result<Imported, BundleError> {
+        if file.is_dir() {
+            return Err(BundleError::Argument {
+                what: "the bundle file",
+                value: file.display().to_string(),
+                advice: "it is a directory. Pass the .tar.gz file that `khactl bundle create` writes; a directory with a \
+                         manifest.json needs no import, so name it in the spec",
+            });
+        }
         let mut reader = archive::Reader::open(file)?;
         let text = reader.manifest()?;
         let digest = digest::of_bytes(&text);

@@ -13,35 +13,49 @@ macro_rules! sections {
     };
 }
 
+mod addons;
 mod agent;
 mod changes;
 mod client;
+mod fencing;
+mod lost_nodes;
 mod maintenance;
 mod membership;
 mod node_agent;
 mod node_bundle;
+mod node_integrations;
 mod node_network;
 mod node_operations;
 mod node_service;
 mod node_status;
+mod pools;
 mod preflight;
+mod registries;
 mod spec;
 mod status;
+mod vip_services;
 
+pub use addons::*;
 pub use agent::*;
 pub use changes::*;
 pub use client::*;
+pub use fencing::*;
+pub use lost_nodes::*;
 pub use maintenance::*;
 pub use membership::*;
 pub use node_agent::*;
 pub use node_bundle::*;
+pub use node_integrations::*;
 pub use node_network::*;
 pub use node_operations::*;
 pub use node_service::*;
 pub use node_status::*;
+pub use pools::*;
 pub use preflight::*;
+pub use registries::*;
 pub use spec::*;
 pub use status::*;
+pub use vip_services::*;
 
 /// One code. Its texts are Markdown, with links relative to `docs/`.
 #[derive(Debug)]
@@ -72,11 +86,18 @@ pub fn sections() -> impl Iterator<Item = &'static Section> {
         agent::SECTIONS,
         status::SECTIONS,
         node_status::SECTIONS,
+        lost_nodes::SECTIONS,
+        fencing::SECTIONS,
         node_service::SECTIONS,
         node_operations::SECTIONS,
         node_network::SECTIONS,
         node_bundle::SECTIONS,
         node_agent::SECTIONS,
+        vip_services::SECTIONS,
+        pools::SECTIONS,
+        registries::SECTIONS,
+        node_integrations::SECTIONS,
+        addons::SECTIONS,
     ]
     .into_iter()
     .flatten()

@@ -17,6 +17,7 @@ pub mod metrics;
 pub mod neighbor;
 pub mod network;
 mod offload;
+pub mod own_node;
 pub mod ports;
 pub mod preflight;
 pub mod probe;

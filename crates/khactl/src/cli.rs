@@ -5,12 +5,14 @@ mod bundle;
 mod cluster;
 mod host;
 mod keys;
+mod kubectl;
 mod lab;
 mod maintenance;
 mod manifests;
 mod monitoring;
 mod new_spec;
 mod node_list;
+mod node_move;
 mod reboot;
 mod token;
 mod upgrade;
@@ -33,6 +35,7 @@ pub use cluster::{
 pub use host::{InitArgs, JoinArgs, LeaveArgs, PreflightArgs, RecoverArgs, RemoveArgs, ResetArgs};
 pub use keys::{CertsCommand, EncryptionCommand, RotateArgs, RotationWait};
 pub use khactl_model::releases::{DEFAULT_ETCD, DEFAULT_KUBERNETES};
+pub use kubectl::KubectlArgs;
 pub use lab::{
     LabCommand, LabCutArgs, LabDemoArgs, LabExecArgs, LabHostArgs, LabImpairArgs, LabName,
     LabProbeArgs, LabUpArgs, LabVerifyArgs, LabWriteArgs,
@@ -41,7 +44,8 @@ pub use maintenance::{DefragArgs, EtcdCommand, RepairArgs};
 pub use manifests::{ManifestsCommand, ManifestsInput, ManifestsOptions};
 pub use monitoring::{DashboardArgs, EventsArgs, SupportBundleArgs, UserCommand};
 pub use new_spec::{ConfigInitArgs, NewSpecArgs, Vip, requested_minor};
-pub use node_list::NodeCommand;
+pub use node_list::{CheckFencingArgs, FenceArgs, NodeCommand};
+pub use node_move::NodeMoveArgs;
 pub use reboot::{MaintenanceArgs, MaintenanceCommand, RebootArgs};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 pub use upgrade::{UpgradeArgs, UpgradeCommand, UpgradeTarget};
@@ -157,7 +161,7 @@ pub enum Command {
     Status(StatusArgs),
     /// Show the links between the members, each member's disk, CPU and gateway, and the pod network
     Network,
-    /// Show the nodes that khactl runs
+    /// Show and manage the nodes that khactl runs
     #[command(subcommand)]
     Node(NodeCommand),
     /// Move the VIP or show the load balancer's backends
@@ -183,6 +187,9 @@ pub enum Command {
     Bundle(BundleCommand),
     /// Print a kubeconfig that reaches the API through the endpoint or the VIP
     Kubeconfig(KubeconfigArgs),
+    /// Run the bundle's kubectl as the administrator, with a certificate that lasts an hour
+    #[command(disable_help_flag = true)]
+    Kubectl(KubectlArgs),
     /// Print the log of a component or of khad
     Logs(LogsArgs),
     /// Show the history of failovers, restarts, repairs and changes

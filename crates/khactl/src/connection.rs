@@ -20,6 +20,7 @@ use khactl_proto::v1::manifest_sets_client::ManifestSetsClient;
 use khactl_proto::v1::monitoring_client::MonitoringClient;
 use khactl_proto::v1::node_agent_client::NodeAgentClient;
 use khactl_proto::v1::nodes_client::NodesClient;
+use khactl_proto::v1::pools_client::PoolsClient;
 use khactl_proto::v1::upgrades_client::UpgradesClient;
 use khactl_proto::v1::users_client::UsersClient;
 use rustls::ClientConfig;
@@ -121,6 +122,10 @@ impl Agent {
         Ok(HostsClient::new(self.channel().await?))
     }
 
+    pub(crate) async fn pools(&self) -> Result<PoolsClient<Channel>, Failure> {
+        Ok(PoolsClient::new(self.channel().await?))
+    }
+
     pub(crate) async fn keys(&self) -> Result<KeysClient<Channel>, Failure> {
         Ok(KeysClient::new(self.channel().await?))
     }
@@ -203,6 +208,12 @@ async fn bounded<T>(
     })?
 }
 
+fn agent_endpoint() -> Endpoint {
+    Endpoint::from_static("http://khad")
+        .user_agent(khactl_proto::TIMED_CLIENT)
+        .expect("the constant is a valid header value")
+}
+
 async fn socket_channel(path: PathBuf) -> Result<Channel, Failure> {
     let context = format!("connect to the agent at {}", path.display());
     let first = UnixStream::connect(&path)
@@ -228,7 +239,7 @@ async fn socket_channel(path: PathBuf) -> Result<Channel, Failure> {
             ),
         })?;
     let mut first = Some(first);
-    Endpoint::from_static("http://khad")
+    agent_endpoint()
         .connect_with_connector(service_fn(move |_| {
             let ready = first.take();
             let path = path.clone();

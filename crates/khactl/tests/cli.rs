@@ -48,6 +48,7 @@ fn step(step: &str, state: State, text: &str, resumed: bool) -> Progress {
         state: state.into(),
         text: text.into(),
         resumed,
+        advanced: false,
     }
 }
 
@@ -314,6 +315,7 @@ impl Admin for Fake {
     ) -> Result<Response<KubeconfigResponse>, Status> {
         Ok(Response::new(KubeconfigResponse {
             expires_at_ms: 0,
+            bundle: ".".into(),
             yaml: "apiVersion: v1\nkind: Config\n".into(),
         }))
     }
@@ -667,7 +669,7 @@ fn explain_prints_an_entry_without_an_agent() {
         let text = String::from_utf8(explain(code).stdout).unwrap();
         assert!(text.starts_with("KHA0401: The caller may not"), "{text}");
         assert!(
-            text.contains("role (docs/remote-access.md#roles)")
+            text.contains("role (docs/operating/remote-access.md#roles)")
                 && text.contains("\n  try: Ask an admin"),
             "{text}"
         );
@@ -832,6 +834,27 @@ fn kubeconfig_is_yaml_or_json() {
     let output = fixture.raw("kubeconfig");
     assert_eq!(output.stdout, b"apiVersion: v1\nkind: Config\n");
     insta::assert_snapshot!(fixture.khactl("kubeconfig -o json"));
+}
+
+#[test]
+fn kubectl_takes_the_place_of_khactl_and_gets_a_kubeconfig_in_memory() {
+    use std::os::unix::process::ExitStatusExt as _;
+    let fixture = Fixture::new();
+    assert!(fixture.khactl("kubectl version").contains("KHA4871"));
+    let remote = fixture.khactl("--endpoint cp1.test:9443 kubectl version");
+    assert!(remote.contains("KHA4870"), "{remote}");
+
+    std::os::unix::fs::symlink("/bin/sh", fixture.path("kubectl")).unwrap();
+    fixture.write(
+        "show",
+        r#"echo "$@"; readlink "$KUBECONFIG"; cat "$KUBECONFIG"; exit 7"#,
+    );
+    assert_eq!(
+        fixture.khactl("kubectl -o nounset show -o json --help -- a"),
+        "-o json --help -- a\n/memfd:kubeconfig (deleted)\napiVersion: v1\nkind: Config\n--- stderr\n--- exit 7"
+    );
+    fixture.write("signal", "kill -PIPE $$");
+    assert_eq!(fixture.raw("kubectl signal").status.signal(), Some(13));
 }
 
 #[test]

@@ -187,6 +187,13 @@ impl Api {
             .map(drop)
     }
 
+    /// Like `merge`, but returns the whole object.
+    pub(crate) async fn merged(&self, path: &str, changes: &Value) -> Result<Value, ApiError> {
+        let headers = [JSON, "application/merge-patch+json"];
+        let body = changes.to_string().into_bytes();
+        parse(&self.send(Method::PATCH, path, headers, body).await?)
+    }
+
     /// Server-side apply. khactl takes the fields over from other managers.
     pub(crate) async fn apply<T: DeserializeOwned>(
         &self,

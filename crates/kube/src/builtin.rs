@@ -5,6 +5,8 @@ mod coredns;
 pub mod imported;
 mod kube_proxy;
 mod kubeadm;
+mod metrics_server;
+pub mod pod_range;
 pub mod stored;
 
 #[cfg(test)]
@@ -19,12 +21,18 @@ use sha2::{Digest, Sha256};
 
 use crate::manifest::{Object, Package, PackageError};
 
+pub use metrics_server::registration;
+
 /// What `kubeadm join` needs. The first worker token creates this set.
 pub const KUBEADM: &str = "khactl-kubeadm";
 /// `spec.addons.coredns`
 pub const COREDNS: &str = "khactl-coredns";
 /// `spec.addons.kubeProxy`
 pub const KUBE_PROXY: &str = "khactl-kube-proxy";
+/// `spec.addons.metricsServer`, without its APIService.
+pub const METRICS_SERVER: &str = "khactl-metrics-server";
+/// The APIService of [`METRICS_SERVER`].
+pub const METRICS_API: &str = "khactl-metrics-api";
 
 const SYSTEM: &str = "kube-system";
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -38,7 +46,7 @@ pub struct Inputs<'a> {
     pub spec: &'a ClusterSpec,
     /// The certificate of the Kubernetes CA.
     pub ca_pem: &'a str,
-    /// The Nodes that CoreDNS can be spread over: see [`crate::node::Node::counts_for_spread`].
+    /// The Nodes that Pods can be spread over: see [`crate::node::Node::counts_for_spread`].
     pub nodes: usize,
 }
 
@@ -51,7 +59,7 @@ pub struct Rendered {
     pub left_out: Vec<(ObjectRef, String)>,
 }
 
-/// Renders [`KUBEADM`], [`COREDNS`] or [`KUBE_PROXY`].
+/// Renders one of the built-in sets.
 pub fn render(
     name: &str,
     inputs: &Inputs<'_>,
@@ -74,13 +82,13 @@ pub fn render(
 
 /// The images of the enabled add-ons.
 pub fn images(spec: &ClusterSpec) -> Vec<String> {
-    [COREDNS, KUBE_PROXY]
+    [COREDNS, KUBE_PROXY, METRICS_SERVER]
         .into_iter()
         .filter_map(|name| image_of(&addon_objects(name, spec)))
         .collect()
 }
 
-/// The objects of [`COREDNS`] or [`KUBE_PROXY`] in a cluster without Nodes.
+/// The objects of an add-on in a cluster without Nodes.
 fn addon_objects(name: &str, spec: &ClusterSpec) -> Vec<Value> {
     let inputs = Inputs {
         spec,
@@ -102,6 +110,13 @@ fn objects_of(name: &str, inputs: &Inputs<'_>) -> Vec<Value> {
     let Some(version) = inputs.spec.control_plane.kubernetes_version else {
         return Vec::new();
     };
+    if let Some(addon) = addons.metrics_server.as_ref().filter(|addon| addon.enabled) {
+        match name {
+            METRICS_SERVER => return metrics_server::objects(inputs, addon, version),
+            METRICS_API => return vec![metrics_server::api_service()],
+            _ => {}
+        }
+    }
     match (name, &addons.coredns, &addons.kube_proxy) {
         (KUBEADM, ..) => kubeadm::objects(inputs, version),
         (COREDNS, Some(addon), _) if addon.enabled => coredns::objects(inputs, addon, version),

@@ -24,7 +24,7 @@ use crate::{deadline, tool};
 const ROUTERS: &str = include_str!("routed/routers.sh");
 const ROUTER: &str = include_str!("routed/router.conf");
 const HOST: &str = include_str!("routed/host.sh");
-/// The configurations of cp1, as docs/routed.md shows them.
+/// The configurations of cp1, as docs/operating/routed.md shows them.
 const FRR: &str = include_str!("routed/frr.conf");
 const BIRD: &str = include_str!("routed/bird.conf");
 
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn the_manual_shows_the_configurations_that_lab_hosts_run() {
-        let page = include_str!("../../../docs/routed.md");
+        let page = include_str!("../../../docs/operating/routed.md");
         for config in [FRR, BIRD] {
             assert!(page.contains(&format!("```text\n{config}```")), "{config}");
         }

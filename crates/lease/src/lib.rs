@@ -5,7 +5,7 @@
 //! nanoseconds of `CLOCK_BOOTTIME` passed in, randomness is seeded from outside, effects go into a buffer of the
 //! caller, who carries them out in the buffer's order. So the simulation in this crate runs the code that ships.
 //!
-//! Rule numbers refer to docs/lease.md: A acceptor, P proposer, K release for a dead process, M membership, G gate. Safety follows from
+//! Rule numbers refer to docs/internals/lease.md: A acceptor, P proposer, K release for a dead process, M membership, G gate. Safety follows from
 //! A3 (an unexpired lock rejects all other hosts) and overlapping majorities; promises only resolve contention between proposers. In
 //! this crate, `fence` is an acceptor's minimum epoch.
 //!

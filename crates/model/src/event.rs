@@ -26,6 +26,18 @@ pub const CHANGE: &str = "change";
 pub const BACKUP_GAP: &str = "backup-gap";
 /// A host has given up a role because it is impaired or poorly connected.
 pub const ROLE_MOVED: &str = "role-moved";
+/// No member reaches a node, or too many nodes.
+pub const NODE_LOST: &str = "node-lost";
+/// A lost node's Pods were marked as not ready. The duration is the time since the node counted as lost.
+pub const PODS_WITHDRAWN: &str = "pods-withdrawn";
+/// A lost node answers again. The duration is for how long it was lost.
+pub const NODE_REACHABLE: &str = "node-reachable";
+/// A node is confirmed to be off, so its Pods are deleted.
+pub const NODE_FENCED: &str = "node-fenced";
+/// The leader has tried to power off a lost node, and has not succeeded.
+pub const FENCE_FAILED: &str = "fence-failed";
+/// A fenced node is back in service. The duration is that of the fence.
+pub const NODE_RETURNED: &str = "node-returned";
 /// Audit: a call that needs more than the reader role.
 pub const CALL: &str = "call";
 /// Audit: a call that the user's role does not allow.
@@ -34,7 +46,7 @@ pub const DENIED: &str = "denied";
 pub const WRITE: &str = "write";
 
 /// Every kind.
-pub const KINDS: [&str; 15] = [
+pub const KINDS: [&str; 21] = [
     VIP_ACQUIRED,
     VIP_RELEASED,
     LEADER_ELECTED,
@@ -47,6 +59,12 @@ pub const KINDS: [&str; 15] = [
     CHANGE,
     BACKUP_GAP,
     ROLE_MOVED,
+    NODE_LOST,
+    PODS_WITHDRAWN,
+    NODE_REACHABLE,
+    NODE_FENCED,
+    FENCE_FAILED,
+    NODE_RETURNED,
     CALL,
     DENIED,
     WRITE,

@@ -63,7 +63,7 @@ pub struct Facts {
     /// The file of `balancer.health.caFile`; `None`: the spec names none.
     #[serde(default)]
     pub health_ca: Option<HealthCaFact>,
-    /// A linearizable read of the cluster state has succeeded since this boot (docs/lease.md, A8).
+    /// A linearizable read of the cluster state has succeeded since this boot (docs/internals/lease.md, A8).
     pub confirmed: bool,
     /// Hosts whose API server fails its own readiness probe, or that are shutting down, according to a recent message from the leader.
     #[serde(default)]
@@ -215,9 +215,9 @@ pub struct VipFact {
     pub holding: bool,
     /// The lease epoch it works with.
     pub epoch: u64,
-    /// The fence it has recorded (docs/lease.md, A9).
+    /// The fence it has recorded (docs/internals/lease.md, A9).
     pub fence: u64,
-    /// Ready, and past the silent period after its start (docs/lease.md, A8, M3).
+    /// Ready, and past the silent period after its start (docs/internals/lease.md, A8, M3).
     pub ready: bool,
     /// Its backends: host name and whether it is healthy.
     pub backends: Vec<(String, bool)>,
@@ -241,7 +241,7 @@ pub struct VipFact {
     #[serde(default)]
     pub measured: VipMeasured,
     /// The local processes that khavip has confirmed it will kill within the fence timeout if it loses contact with a majority of the
-    /// lease's members (docs/fence.md).
+    /// lease's members (docs/internals/fence.md).
     #[serde(default)]
     pub fenced_components: Vec<FencedComponent>,
     /// When khavip last fenced a process, in milliseconds of CLOCK_BOOTTIME; 0: never since it was started.

@@ -1,20 +1,28 @@
 //! What khad and the node agents tell each other, and what the leader knows of the nodes. None of it enters the log.
 
+mod configs;
 mod facts;
 mod paths;
+mod pulls;
+mod reach;
 mod status;
 mod sync;
 
+pub use configs::NodeConfigs;
 pub use facts::{NODE_SILENT_MS, NodeFacts, NodeObject};
 pub use paths::{PATH_SETTLE_MS, PATHS_MAX, PeerPath, PodNetworkStatus};
+pub use pulls::{Proxy, Pulls, Registry, Secret};
+pub use reach::{NodeProbes, Reach, Silence};
 pub use status::{NodeStatus, NodesSummary};
 pub use sync::{
-    Desired, NetworkConfig, NodeConfig, NodeReport, Peer, SYNC_HOLD_MS, Trust, overlay_address,
-    overlay_range,
+    Desired, Gate, NetworkConfig, NodeConfig, NodeReport, Peer, SYNC_HOLD_MS, Trust,
+    overlay_address, overlay_range,
 };
 
 /// The UDP port of the built-in network.
 pub const VXLAN_PORT: u16 = 8472;
+/// The annotation of a Node whose host must not start its kubelet without the leader's consent.
+pub const FENCE_MARK: &str = "khactl.io/fenced";
 /// The file name of the socket on which khanode serves root. It is beside the socket of khad.
 pub const NODE_SOCKET: &str = "khanode.sock";
 /// khanode's state. It is apart from khad's, because containers use mounts below it.

@@ -1,4 +1,4 @@
-//! The releases of Kubernetes and etcd that khactl knows. docs/bundles.md shows them to users.
+//! The releases of Kubernetes and etcd that khactl knows. docs/getting-started/bundles.md shows them to users.
 
 use chrono::{DateTime, NaiveDate};
 
@@ -99,7 +99,7 @@ pub struct EtcdMinor {
     pub watch_progress: u32,
     /// It can be upgraded to the next minor version.
     pub upgradable: u32,
-    /// It is upgradable, and has none of the bugs that docs/bundles.md lists.
+    /// It is upgradable, and has none of the bugs that docs/getting-started/bundles.md lists.
     pub recommended: u32,
 }
 

@@ -45,7 +45,9 @@ pub use host::{EtcdMember, EtcdStage, Host, Removal, Role};
 pub use journal::{DRAIN, RESTART};
 pub use keys::{DISCARD, DROP, IDENTITY_KEY, Key, Keys, RENEW, SWITCH, TRUST};
 pub use membership::HOSTS_MAX;
+pub use nodes::{DATA_TIME, FENCING_LEVEL, Fence, FenceCommand, FenceStage, Fencing};
 pub use nodes::{NODES_MAX, NodeCommand, NodeRecord, NodeTurn, Nodes, RecordCommand, TurnCommand};
+pub use nodes::{Placement, PoolCommand, Pools};
 pub use operation::{ABORTED, Operation, OperationState, Step};
 pub use refused::Refused;
 pub use removal::{IRREVOCABLE, REMOVED_MAX, RemovedHost};
@@ -132,7 +134,7 @@ pub struct SpecRevision {
     pub at_ms: i64,
 }
 
-/// The members of the VIP's lease (docs/lease.md, M1–M3).
+/// The members of the VIP's lease (docs/internals/lease.md, M1–M3).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseMembership {
     /// Counts the changes; 0 before the first.

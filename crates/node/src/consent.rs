@@ -44,7 +44,7 @@ pub(crate) fn load(node: &Node, has_kubelet_process: bool) {
 pub(crate) async fn run(node: Arc<Node>) {
     let (boot_id, began) = (node.report.borrow().boot_id.clone(), boottime());
     let mut changes = node.membership.subscribe();
-    let mut is_recorded = false;
+    let (mut is_recorded, mut was_marked) = (false, false);
     loop {
         let membership = changes.borrow_and_update().clone();
         let waited = boottime().saturating_sub(began);
@@ -53,8 +53,13 @@ pub(crate) async fn run(node: Arc<Node>) {
         let waits = awaited
             && match permission(&membership.desired, &boot_id, waited_ms) {
                 Permission::Granted => false,
-                Permission::UnlessMarked => !Box::pin(is_unmarked(&node, &membership)).await,
-                Permission::Withheld => true,
+                // A restore can remove the mark, so a node that has seen one waits for the leader.
+                Permission::UnlessMarked if !was_marked => {
+                    let marked = Box::pin(is_marked(&node, &membership)).await;
+                    was_marked = marked == Some(true);
+                    marked != Some(false)
+                }
+                Permission::UnlessMarked | Permission::Withheld => true,
             };
         node.update_report(|report| {
             report.gated = is_gated(&membership.desired, &boot_id);
@@ -83,22 +88,20 @@ fn waiting() -> NodeError {
     )
 }
 
-/// A missing Node does not count: the node may have been fenced and removed.
-async fn is_unmarked(node: &Node, membership: &Membership) -> bool {
+/// `None` if the API does not answer, or has no such Node: the node may have been fenced and removed.
+async fn is_marked(node: &Node, membership: &Membership) -> Option<bool> {
     let (desired, pem) = (&membership.desired, node.read(KUBELET_PEM).into_bytes());
     let material = TlsMaterial {
         ca_pem: desired.trust.kubernetes_ca_pem.clone().into_bytes(),
         identity: Some((pem.clone(), pem)),
     };
     let read = own_node::read(&desired.api_server, &membership.name, &material);
-    let Ok(Ok(object)) = timeout(API_TIMEOUT, read).await else {
-        return false;
-    };
+    let object = timeout(API_TIMEOUT, read).await.ok()?.ok()?;
     let is_unmarked = object["metadata"]["annotations"][FENCE_MARK].is_null();
     if is_unmarked {
         tracing::warn!(
             "starting the kubelet without the leader's consent, because the Node is not fenced"
         );
     }
-    is_unmarked
+    Some(!is_unmarked)
 }

@@ -23,6 +23,9 @@ use crate::{preflight, runtime};
 
 const CONTEXT: &str = "join as a node";
 
+/// A download's progress is reported every five seconds.
+const POLLS_PER_REPORT: u32 = 50;
+
 pub(crate) type Steps = mpsc::Sender<std::result::Result<Progress, Status>>;
 
 /// The join continues if its client is gone.
@@ -32,6 +35,7 @@ pub(crate) async fn show(steps: &Steps, step: &str, state: State, text: &str) {
         state: state.into(),
         text: text.to_owned(),
         resumed: false,
+        advanced: false,
     };
     let _ = steps.send(Ok(progress)).await;
 }
@@ -70,8 +74,23 @@ pub(crate) async fn join(
         }
     }
     show(steps, "node", State::Started, "").await;
-    let mut shown = String::new();
-    while !steps.is_closed() {
+    let (mut shown, mut fetched) = (String::new(), String::new());
+    node.transfers.borrow().since(&mut fetched);
+    for poll in (0..POLLS_PER_REPORT)
+        .cycle()
+        .take_while(|_| !steps.is_closed())
+    {
+        let progress = (poll == 0).then(|| node.transfers.borrow().since(&mut fetched));
+        if let Some(text) = progress.flatten() {
+            let line = Progress {
+                step: "node".to_owned(),
+                state: State::Waiting.into(),
+                text,
+                resumed: false,
+                advanced: true,
+            };
+            let _ = steps.send(Ok(line)).await;
+        }
         let (report, Membership { name, desired, .. }) = (node.local_report(), node.current());
         if name.is_empty() || desired.stop {
             return Err(NodeError::new(
@@ -260,6 +279,10 @@ async fn install(
     node.write_at(config.marker(), marker.as_bytes(), 0o644)
         .await?;
     node.halt(tasks).await;
+    // A host that was no node has no Pods that could have moved.
+    if node.current().name.is_empty() {
+        crate::consent::record(node).await;
+    }
     let stored = async {
         if let Some(pem) = certificate {
             node.write(AGENT_CERT, pem).await?;

@@ -8,22 +8,31 @@
 //! `runtime` uses only what is stored on the host, so a node starts and keeps running without its control plane.
 
 mod bundle;
+mod chaining;
 mod components;
 mod config;
+mod consent;
 mod containers;
 mod credentials;
+mod crictl;
 mod daemon;
+mod drop_ins;
 mod error;
+mod handlers;
 mod host_ports;
 mod join;
 mod link;
+mod namespaces;
 mod pod_addresses;
 mod preflight;
+mod proxy;
+mod registries;
 mod render;
 mod reset;
 mod runtime;
 mod service;
 mod settings;
+mod standard_socket;
 mod state;
 mod store;
 mod tool;

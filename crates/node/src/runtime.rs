@@ -13,8 +13,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use khactl_errors::codes;
 use khactl_host::logs;
 use khactl_host::process::{ProcessName, Processes};
+use khactl_model::facts::Problem;
 use khactl_model::nodes::Desired;
 use khactl_overlay::{Health, Network};
 use khactl_plan::node_host::{Daemon, History, Plan, START_TIMEOUT_MS, Selection, plan_node};
@@ -119,7 +121,9 @@ impl Runtime {
 
             let starting = !plan.settled && now_ms() < last_event_ms + START_TIMEOUT_MS;
             let network = health.borrow_and_update().clone();
-            let waits = starting && plan.problems.is_empty();
+            // containerd starts without a broken drop-in.
+            let is_harmless = |found: &Problem| found.code == codes::NODE_HOST_DROP_IN_BROKEN;
+            let waits = starting && plan.problems.iter().all(is_harmless);
             report_health(&node, desired, &plan, network, waits);
             let rotated = logs::rotate(node.config.log_dir()).await;
             node.set_error("logs", rotated.context("rotate the logs").err());

@@ -49,6 +49,7 @@ pub(crate) struct Node {
     pub(crate) contact: watch::Sender<Contact>,
     pub(crate) report: watch::Sender<NodeReport>,
     problems: watch::Sender<BTreeMap<&'static str, Vec<Problem>>>,
+    pub(crate) transfers: watch::Sender<khactl_bundle::Transfers>,
     /// Makes the runtime reconcile now.
     pub(crate) wake: Notify,
     /// The tasks of a joined node. The lock also serializes joins and resets.
@@ -67,6 +68,7 @@ impl Node {
             contact: watch::Sender::default(),
             report: watch::Sender::new(idle_report()),
             problems: watch::Sender::default(),
+            transfers: watch::Sender::default(),
             wake: Notify::new(),
             tasks: Mutex::default(),
             uninterrupted: RwLock::default(),
@@ -127,6 +129,9 @@ impl Node {
     /// Stores the membership without a reboot request, which must not outlive the leader's intent.
     pub(crate) async fn store_membership(&self, mut membership: Membership) -> Result<()> {
         membership.desired.reboot_from = None;
+        if membership.desired.pulls.is_none() {
+            membership.desired.pulls = self.current().desired.pulls;
+        }
         self.store(MEMBERSHIP, &membership).await?;
         self.membership.send_replace(membership);
         self.wake.notify_one();
@@ -206,6 +211,7 @@ fn idle_report() -> NodeReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot_id: khactl_sys::boot::id().unwrap_or_default(),
         can_reboot: khactl_host::reboot::is_possible(),
+        applies_pulls: true,
         imported_id: Some(String::new()),
         ..NodeReport::default()
     }

@@ -1,4 +1,4 @@
-//! Resets Pods' connections to an API server whose host is lost (docs/client-failover.md).
+//! Resets Pods' connections to an API server whose host is lost (docs/operating/client-failover.md).
 //!
 //! khanode deletes the connection's conntrack entry, and sends the Pod a bare ACK from the Service address. kube-proxy's rules
 //! translate the Pod's answer anew, and a live host's kernel resets it. If they choose the lost host again, the next round repeats this.

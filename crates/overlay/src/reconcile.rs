@@ -202,6 +202,6 @@ fn host_problem(subject: &str, result: io::Result<()>) -> Option<Problem> {
         codes::OVERLAY_HOST_SETTING_FAILED,
         subject,
         text,
-        "fix the cause; docs/nodes.md lists the settings that the pod network needs",
+        "fix the cause; docs/getting-started/nodes.md lists the settings that the pod network needs",
     ))
 }

@@ -4,4 +4,5 @@ pub mod endpoints;
 pub(crate) mod lease_profile;
 pub(crate) mod placement;
 pub mod reachability;
+pub mod services;
 pub mod takeover;

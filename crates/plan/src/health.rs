@@ -1,4 +1,4 @@
-//! The one assessment of half-broken hosts and links (docs/impaired.md). Every member computes it from the observations of all
+//! The one assessment of half-broken hosts and links (docs/recovering/impaired.md). Every member computes it from the observations of all
 //! members, and gives up its own roles, so no step needs a leader, a log entry or a file.
 //!
 //! ```text

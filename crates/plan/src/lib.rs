@@ -5,7 +5,7 @@
 //! [`plan_host`] plans the work of one host, [`plan_cluster`] that of the leader, and [`node_host::plan_node`] that of a node agent.
 //! All are level-triggered: they compare the observed state with the desired state, so a lost or repeated effect is harmless.
 //!
-//! The modules form layers, which docs/architecture.md lists and `scripts/layers` checks.
+//! The modules form layers, which docs/internals/architecture.md lists and `scripts/layers` checks.
 
 pub mod cluster;
 mod digest;

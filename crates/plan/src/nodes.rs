@@ -2,8 +2,12 @@
 
 pub mod copies;
 mod desired;
+pub mod fencing;
+pub mod lost;
 mod objects;
+pub mod pools;
 pub mod protection;
+mod pulls;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +19,7 @@ use khactl_model::state::{ClusterState, Host, Role};
 
 pub use desired::{Assignment, Common, config, peers};
 pub use objects::{labels, needs_fresh_objects, pod_range_changes, taints};
+pub use pulls::pulls;
 
 const REPORT_PROBLEMS_MAX: usize = 8;
 const REPORT_TEXT_MAX: usize = 400;
@@ -40,7 +45,7 @@ pub fn adds_builtin_network(present: &ClusterSpec, next: &ClusterSpec) -> bool {
     !has_builtin_network(present) && has_builtin_network(next)
 }
 
-/// Whether a change of the spec drains and updates the nodes.
+/// Whether a change of the spec drains and updates the nodes that are in no pool.
 pub fn causes_rollout(present: &ClusterSpec, next: &ClusterSpec) -> bool {
     let both = present.nodes.as_ref().zip(next.nodes.as_ref());
     both.is_some_and(|(old, new)| {
@@ -121,7 +126,9 @@ pub fn sanitize(name: &str, report: &mut NodeReport) {
     report.paths.shrink_to_fit();
     report.problems.truncate(REPORT_PROBLEMS_MAX);
     report.problems.shrink_to_fit();
-    for problem in &mut report.problems {
+    report.advisories.truncate(REPORT_PROBLEMS_MAX);
+    report.advisories.shrink_to_fit();
+    for problem in report.problems.iter_mut().chain(&mut report.advisories) {
         name.clone_into(&mut problem.host);
         problem.host.shrink_to_fit();
         limit(&mut problem.code, REPORT_FIELD_MAX);

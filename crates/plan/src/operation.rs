@@ -7,6 +7,7 @@
 mod bootstrap;
 pub mod conflicts;
 mod defrag;
+pub mod fencing;
 mod health;
 mod join;
 mod node_images;

@@ -25,7 +25,7 @@ const HOST_BYTES_MAX: usize = 253;
 const COMPONENT_BYTES_MAX: usize = 63;
 /// `IFNAMSIZ` less its zero.
 const INTERFACE_BYTES_MAX: usize = 15;
-/// From the fast profile's floor to `T_MAX` (docs/lease.md).
+/// From the fast profile's floor to `T_MAX` (docs/internals/lease.md).
 const LEASE_MS: std::ops::RangeInclusive<u32> = 40..=2_000;
 
 /// The whole desired state of this process.

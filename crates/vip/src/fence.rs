@@ -1,6 +1,6 @@
 //! Self-fencing: decides when to kill this host's controller-manager and scheduler because no majority of the lease members has
 //! responded for [`SILENCE`]. The lease thread does the I/O and passes in the time (`CLOCK_BOOTTIME`, in nanoseconds). The rules and
-//! the safety argument are in docs/fence.md.
+//! the safety argument are in docs/internals/fence.md.
 //!
 //! ```text
 //!         listed             a majority answered a later query        no contact for F

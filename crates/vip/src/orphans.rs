@@ -1,4 +1,4 @@
-//! Resets the connections that a previous holder of the VIP has left behind (docs/client-failover.md).
+//! Resets the connections that a previous holder of the VIP has left behind (docs/operating/client-failover.md).
 //!
 //! The new holder sends each recorded client a bare ACK with a wrong sequence number. The client answers with the right one, and
 //! this host's kernel, which has no such connection, answers that with a reset. None of this runs on the lease thread.

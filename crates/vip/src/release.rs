@@ -1,4 +1,4 @@
-//! One-shot cleanup commands. khad runs `khavip release` after a khavip has died (rules K2 to K5 in docs/lease.md), so that other hosts
+//! One-shot cleanup commands. khad runs `khavip release` after a khavip has died (rules K2 to K5 in docs/internals/lease.md), so that other hosts
 //! need not wait for its lease to expire. `khavip gate remove` removes all of khavip's kernel state, including the gate: the packet
 //! filter for the VIP's traffic. A running khavip releases the VIP in `crates/lease/src/proposer/release.rs`.
 

@@ -1,4 +1,4 @@
-//! Forwards ports at the VIP to the node ports of Kubernetes Services (docs/services.md).
+//! Forwards ports at the VIP to the node ports of Kubernetes Services (docs/operating/services.md).
 //!
 //! Each port has a balancer of its own. They share one thread, and a part of the process's descriptors that the API's balancer then
 //! does not use. A failure here never affects this host's fitness for the VIP.

@@ -87,7 +87,7 @@ fn repeat(node: &LabHost, request: Request, address: Ipv4Addr, recorder: &Record
     }
 }
 
-fn get_page(address: Ipv4Addr) -> Result<()> {
+pub(crate) fn get_page(address: Ipv4Addr) -> Result<()> {
     let mut stream = TcpStream::connect_timeout(&(address, 80).into(), TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
@@ -102,7 +102,7 @@ fn connect_to_dns(address: Ipv4Addr) -> Result<()> {
     Ok(())
 }
 
-fn resolve(address: Ipv4Addr) -> Result<()> {
+pub(crate) fn resolve(address: Ipv4Addr) -> Result<()> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((address, 53))?;
     socket.set_read_timeout(Some(TIMEOUT))?;

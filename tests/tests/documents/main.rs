@@ -48,7 +48,7 @@ fn documented_command_lines_parse() {
 
 #[test]
 fn the_documented_releases_match_the_table() {
-    let page = read(&root().join("docs/bundles.md"));
+    let page = read(&root().join("docs/getting-started/bundles.md"));
     let rows = khactl_model::releases::KUBERNETES;
     for row in rows.iter().filter(|row| row.tested || row.number >= 30) {
         let run = if row.tested { "Yes" } else { "**No**" };
@@ -100,7 +100,7 @@ fn every_document_is_in_the_table_of_contents() {
         .collect();
     let missing: Vec<_> = files(&docs, "md")
         .into_iter()
-        .filter(|page| !page.ends_with("SUMMARY.md") && !listed.contains(page))
+        .filter(|page| !page.ends_with("SUMMARY.md") && !listed.contains(page) && !has_moved(page))
         .collect();
     assert!(missing.is_empty(), "not in docs/SUMMARY.md: {missing:?}");
 }
@@ -120,6 +120,7 @@ fn every_relative_link_leads_to_a_file() {
                 directory.join(path)
             };
             if !target_file.exists()
+                || has_moved(&target_file)
                 || !(anchor.is_empty() || anchors(&target_file).contains(anchor))
             {
                 broken.push(format!("{}: {target}", file.display()));
@@ -151,7 +152,7 @@ fn documented_specs_are_valid() {
 
 #[test]
 fn every_path_in_the_invariants_table_exists() {
-    let text = read(&root().join("docs/architecture.md"));
+    let text = read(&root().join("docs/internals/architecture.md"));
     let (_, rest) = text.split_once("## Invariants").expect("the section");
     let section = rest.split("\n## ").next().unwrap_or(rest);
     let named: Vec<String> = section
@@ -298,6 +299,11 @@ fn links(prose: &str) -> Vec<String> {
         .filter(|target| !target.contains("://") && !target.starts_with("mailto:"))
         .map(str::to_owned)
         .collect()
+}
+
+/// Whether the page only keeps a path working that a released version prints.
+fn has_moved(page: &Path) -> bool {
+    fs::read_to_string(page).is_ok_and(|text| text.contains("\nThis page has moved to ["))
 }
 
 /// Returns the link anchors of a document's headings.

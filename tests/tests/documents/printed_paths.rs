@@ -1,6 +1,7 @@
-//! Released binaries, alerts and playbooks print paths into the manual, so those pages and headings must stay.
+//! Released binaries, alerts and playbooks print paths into the manual, so those pages and headings must stay. A page that moves
+//! leaves one behind that links to it, with the same headings.
 
-use super::{anchors, entries, files, read, root};
+use super::{anchors, entries, files, has_moved, read, root};
 
 /// The pages under docs that khactl 0.2.0 names. An anchor is either printed, or the section that the message relies on.
 const NAMED_BY_0_2_0: &[&str] = &[
@@ -44,10 +45,64 @@ const NAMED_BY_0_2_0: &[&str] = &[
     "workers.md#api-servers-must-reach-pods",
 ];
 
+/// Those that 0.3.0 adds, including the links that `khactl explain` prints.
+const NAMED_BY_0_3_0: &[&str] = &[
+    "architecture.md",
+    "backup.md#going-back",
+    "backup.md#histories",
+    "bundles.md#images",
+    "bundles.md#importing-a-bundle",
+    "bundles.md#node-bundles",
+    "bundles.md#which-versions",
+    "certificates.md#requirements",
+    "client-failover.md#etcd-profiles",
+    "company-ca.md#expiry",
+    "company-ca.md#name-constraints",
+    "company-ca.md#on-a-running-cluster",
+    "company-ca.md#requirements",
+    "components.md#files",
+    "components.md#flags-that-khactl-depends-on",
+    "encryption.md#removing-a-key-or-turning-encryption-off",
+    "endpoint.md#changing-the-vip",
+    "external.md#the-kubelets-on-these-hosts",
+    "install.md#feature-levels",
+    "install.md#upgrading-khactl",
+    "manifests.md#storage-and-limits",
+    "monitoring.md#alerts-without-prometheus",
+    "nodes.md",
+    "oidc.md#when-the-issuer-is-unreachable",
+    "operations.md#changing-a-hosts-address",
+    "operations.md#pausing-and-aborting-operations",
+    "operations.md#restarting-a-component",
+    "operations.md#rolling-updates",
+    "reference/backup-format.md",
+    "reference/conflicts.md",
+    "reference/metrics.md",
+    "reference/spec.md",
+    "remote-access.md#roles",
+    "repair.md#alarms",
+    "repair.md#members-that-differ",
+    "repair.md#what-is-repaired",
+    "routed.md#setup",
+    "routed.md#troubleshooting",
+    "runbooks.md#khactlnodesunavailable",
+    "security.md#kubeconfigs",
+    "sites.md#distance",
+    "supervision.md#files-that-arguments-name",
+    "troubleshooting.md#a-full-disk",
+    "troubleshooting.md#no-host-holds-the-vip",
+    "upgrades.md#checks",
+    "upgrades.md#emulation",
+    "upgrades.md#replacing-the-bundle",
+    "workers.md#add-ons",
+    "workers.md#failing-rollouts",
+    "workers.md#kubelet-serving-certificates",
+];
+
 #[test]
-fn paths_named_by_0_2_0_resolve() {
-    for target in NAMED_BY_0_2_0 {
-        assert!(resolves(target), "0.2.0 names docs/{target}");
+fn paths_named_by_released_versions_resolve() {
+    for target in NAMED_BY_0_2_0.iter().chain(NAMED_BY_0_3_0) {
+        assert!(resolves(target), "a released version names docs/{target}");
     }
     assert!(!resolves("missing.md") && !resolves("backup.md#missing"));
 }
@@ -68,11 +123,18 @@ fn paths_named_by_the_sources_resolve() {
         for target in targets {
             seen += 1;
             assert!(resolves(target), "{}: docs/{target}", source.display());
+            let page = target.split_once('#').map_or(target, |(page, _)| page);
+            let page = root().join("docs").join(page);
+            assert!(
+                !has_moved(&page),
+                "{}: docs/{target} has moved",
+                source.display()
+            );
         }
     }
     assert!(seen > 30, "only {seen} paths found");
     // Messages name this section by its title.
-    assert!(resolves("repair.md#members-that-differ"));
+    assert!(resolves("recovering/repair.md#members-that-differ"));
 }
 
 fn resolves(target: &str) -> bool {

@@ -43,7 +43,7 @@ fn command_reference_is_current() {
 fn metrics_reference_is_current() {
     let mut page = String::from(concat!(
         "# Metrics\n\n",
-        "khad serves these at `/metrics` on port 9440; see [monitoring](../monitoring.md). A metric is absent while its source does not ",
+        "khad serves these at `/metrics` on port 9440; see [monitoring](../operating/monitoring.md). A metric is absent while its source does not ",
         "answer or does not apply. This page is generated from the code.\n\n",
         "| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n",
     ));
@@ -71,7 +71,7 @@ fn conflicts_reference_is_current() {
         "This page is generated from the code. The first row that matches applies, and operations without a row run side by side. ",
         "Each command also checks the cluster's health. Repeating the command of a running operation follows that operation. ",
         "The removal of a host that is down waits for no restart. A turn is one host's part in a ",
-        "[rolling operation](../operations.md#rolling-operations).\n\n",
+        "[rolling operation](../operating/operations.md#rolling-operations).\n\n",
         "| Wanted | Running | Result |\n|---|---|---|\n",
     ));
     let quoted = |kind: &OperationKind| format!("`{}`", kind.as_str());
@@ -81,6 +81,8 @@ fn conflicts_reference_is_current() {
             Wanted::EtcdRepair => "`repair` of etcd",
             Wanted::AutomaticEtcdRepair => "`repair` of etcd, automatic",
             Wanted::ForcedEtcdRepair => "`repair` of etcd, without damage",
+            Wanted::ManualFence => "`node fence`",
+            Wanted::AutomaticFence => "Automatic fencing",
             Wanted::NextTurn => "The next turn of a rolling operation",
         };
         let running = if rule.running == OperationKind::ALL {
@@ -124,7 +126,7 @@ fn spec_reference_is_current() {
         "limits, allowed values and defaults against khactl. For completion and validation in an editor, save the schema next to the spec and start the spec with:\n\n",
         "```yaml\n# yaml-language-server: $schema=cluster.schema.json\n```\n\n",
         "Unknown fields are errors. `khactl preflight -f cluster.yaml` reports all errors in a file, each with its line and column. For the fields that can change ",
-        "in a running cluster, see [operations](../operations.md#changing-the-spec).\n",
+        "in a running cluster, see [operations](../operating/operations.md#changing-the-spec).\n",
     ));
     // All probes have the same fields, so they are documented once.
     let mut probe = None;

@@ -172,7 +172,7 @@ fn an_aborted_restore_keeps_the_current_data(cluster: &Cluster, archive: &str) {
     cluster.assert_there(&["after-the-backup"]);
 }
 
-/// By the procedure of docs/encryption.md.
+/// By the procedure of docs/operating/encryption.md.
 fn replace_the_encryption_key(cluster: &Cluster) {
     cluster.step("the encryption key is replaced");
     let (_, spec) = cluster.active_spec("cp1");

@@ -1,4 +1,4 @@
-//! A VIP that FRR and BIRD announce to real routers, with the configurations of docs/routed.md, and a distant witness.
+//! A VIP that FRR and BIRD announce to real routers, with the configurations of docs/operating/routed.md, and a distant witness.
 
 use std::process::Command;
 use std::time::Duration;

@@ -232,6 +232,10 @@ impl Contents {
             // Without nodes, the digest is the one that older agents compute.
             if nodes.is_empty() {
                 serde_json::to_vec(&self.state.tokens)
+            } else if !self.state.nodes.pools.nodes.is_empty() {
+                let maintenance = self.state.restorable_maintenance();
+                let pools = &self.state.nodes.pools.nodes;
+                serde_json::to_vec(&(&self.state.tokens, nodes, maintenance, pools))
             } else {
                 serde_json::to_vec(&(
                     &self.state.tokens,
@@ -351,7 +355,7 @@ pub(crate) fn refuse_second_encryption(action: &str, spec: &ValidSpec) -> Result
 /// The two configurations cannot be combined.
 pub(crate) fn add_read_keys(live: &[u8], restored: &[u8]) -> Result<(String, bool), AgentError> {
     with_read_keys(live, restored).map_err(|why| {
-        let advice = "give the cluster's key a name that the backup does not use, by rotating it as docs/encryption.md describes";
+        let advice = "give the cluster's key a name that the backup does not use, by rotating it as docs/operating/encryption.md describes";
         conflict("add the encryption keys of a backup", &why, advice)
     })
 }

@@ -127,7 +127,7 @@ pub(crate) fn configured<'a>(
             codes::TARGET_NOT_FOUND,
             context,
             "the spec has no backup targets",
-            "add `spec.backup` (docs/backup.md), or write a single archive with `khactl backup create --out FILE --recipient KEY`",
+            "add `spec.backup` (docs/operating/backup.md), or write a single archive with `khactl backup create --out FILE --recipient KEY`",
         )
     })
 }

@@ -15,6 +15,7 @@ use khactl_proto::v1::manifest_sets_server::ManifestSetsServer;
 use khactl_proto::v1::monitoring_server::MonitoringServer;
 use khactl_proto::v1::nodes_server::NodesServer;
 use khactl_proto::v1::peer_server::PeerServer;
+use khactl_proto::v1::pools_server::PoolsServer;
 use khactl_proto::v1::upgrades_server::UpgradesServer;
 use khactl_proto::v1::users_server::UsersServer;
 use khactl_raft::{Dial, Peer, Raft, Replica};
@@ -121,6 +122,7 @@ fn user_routes(agent: &Arc<Agent>) -> Routes {
         .add_service(guarded(agent, KeysServer::new))
         .add_service(guarded(agent, MonitoringServer::new))
         .add_service(guarded(agent, NodesServer::new))
+        .add_service(guarded(agent, PoolsServer::new))
         .add_service(guarded(agent, UsersServer::new))
 }
 
@@ -357,6 +359,7 @@ fn start_loops(agent: &Arc<Agent>, member: &Arc<Member>, live: Arc<LiveCertifica
     placement_loop::spawn(agent, member);
     crate::operation::reboot::spawn(agent, member);
     endpoints::spawn(agent, member);
+    crate::reconcile::services::spawn(agent, member);
     clients::spawn(agent, &member.cluster);
     workloads::spawn(agent, member);
     rotation::spawn(agent, member);
@@ -444,7 +447,7 @@ fn follow_members(agent: &Arc<Agent>, member: &Arc<Member>) {
     });
 }
 
-/// Performs one quorum read. The local state may be stale, and the VIP lease participates only in a confirmed epoch (docs/lease.md,
+/// Performs one quorum read. The local state may be stale, and the VIP lease participates only in a confirmed epoch (docs/internals/lease.md,
 /// A8).
 fn confirm(agent: &Arc<Agent>, member: &Arc<Member>) {
     let member = Arc::clone(member);

@@ -109,7 +109,7 @@ pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> 
         return Ok(());
     }
     if let Some(warning) = warning(agent).await {
-        let advice = "keep this host's data: see docs/troubleshooting.md, A lost quorum. Use `--force` only to destroy the cluster";
+        let advice = "keep this host's data: see docs/recovering/troubleshooting.md, A lost quorum. Use `--force` only to destroy the cluster";
         return Err(AgentError::new(
             codes::RESET_HOST_NEEDED,
             CONTEXT,

@@ -222,7 +222,7 @@ pub(crate) async fn drill(
         .during(
             "drill",
             &detail,
-            drill::run(agent, member, &targets, &detail),
+            Box::pin(drill::run(agent, member, &targets, &detail)),
         )
         .await?;
     match record.result {

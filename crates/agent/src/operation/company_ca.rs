@@ -174,7 +174,7 @@ pub(crate) async fn install(
         progress.warn("check", &warning).await;
     }
     let text = "do not copy the kubelets' ca.crt from a kubeconfig or a Pod: those include the root, so the kubelets would accept \
-                every client of the company (docs/certificates.md)";
+                every client of the company (docs/operating/certificates.md)";
     progress.warn("check", text).await;
     let sealed = SealedSecret {
         public_pem: ca.certificate_pem().to_owned(),

@@ -7,7 +7,7 @@ use khactl_model::command::Command;
 use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::spec::{BalanceMethod, ClusterSpec, SecuritySpec, ValidSpec};
 use khactl_model::state::ClusterState;
-use khactl_plan::nodes::{adds_builtin_network, causes_rollout};
+use khactl_plan::nodes::{adds_builtin_network, pools::drain_note};
 use khactl_plan::spec::addresses::vip_notes;
 use khactl_plan::spec::features::spec_requirement;
 use khactl_plan::{
@@ -95,6 +95,10 @@ pub(crate) async fn apply(
         next = next.with_security(security);
     }
     let rehearsal_note = keep_rehearsal(&member.cluster.record, &state, &mut next);
+    let is_rollback = request.based_on != 0;
+    let file_notes;
+    (next, file_notes) =
+        crate::nodes::files::for_change(CONTEXT, &member.cluster, &state, next, is_rollback)?;
     let mut changes = spec_changes(&present, &next);
     refuse_weights_of_unknown_hosts(&mut changes, |host| state.hosts.contains_key(host));
     if state.nodes.records.is_empty() && state.nodes.next_bundle.is_none() {
@@ -106,6 +110,7 @@ pub(crate) async fn apply(
     let warnings = spec_warnings(&next, &request.file);
     notes.extend(warnings.iter().map(|text| format!("warning: {text}")));
     notes.extend(rehearsal_note);
+    notes.extend(file_notes);
     notes.extend(vip_notes(&present, &next));
     notes.extend((!encrypts && next.security.encrypt_secrets).then(|| {
 "turning encryption on restarts each API server three times, which interrupts the API if there is only one; `khactl \
@@ -114,6 +119,7 @@ pub(crate) async fn apply(
     notes.extend(kept_on.then(|| {
         "spec.security.encryptSecrets stays true: encryption cannot be turned off".to_owned()
     }));
+    notes.extend(drain_note(&state, &present, &next));
     notes.extend(workload_notes(&present, &next));
     if mode != Mode::Compare {
         refuse(&changes)?;
@@ -140,12 +146,13 @@ pub(crate) async fn apply(
         if let Some(upgraded) = state.upgraded_spec(&next) {
             flags::refuse_unknown(CONTEXT, &upgraded, &changes, digests).await?;
         }
-        if node_bundle(&present) != node_bundle(&next) {
+        if node_bundles(&present) != node_bundles(&next) {
             bundle::nodes::check_spec(&next).await?;
             if let Some(upgraded) = state.upgraded_spec(&next) {
                 bundle::nodes::check_spec(&upgraded).await?;
             }
         }
+        Box::pin(super::pools::check_change(CONTEXT, &state, &present, &next)).await?;
         refuse_second_network(member, &present, &next).await?;
         health_check::validate_change(CONTEXT, &member.cluster, &state, &present, &next).await?;
         if restarts {
@@ -153,6 +160,9 @@ pub(crate) async fn apply(
         }
     }
     let revision = if mode == Mode::Apply && !changes.is_empty() {
+        Box::pin(crate::nodes::files::store(&member.cluster, actor, &next))
+            .await
+            .map_err(|rejected| rejected.with_context(CONTEXT))?;
         let (based_on, yaml) = (revision, next.to_yaml());
         let command = if present.files != next.files {
             Command::ChangeFiles(spec_files::change(
@@ -175,6 +185,8 @@ pub(crate) async fn apply(
             .propose(actor, command)
             .await
             .map_err(|rejected| rejected.with_context(CONTEXT))?;
+        let pruning = crate::nodes::files::prune(&member.cluster, actor, &state, &next);
+        Box::pin(pruning).await;
         let paths: Vec<_> = changes.iter().map(|change| change.path.as_str()).collect();
         tracing::info!(revision = number, actor, changed = ?paths, "the spec was changed");
         number
@@ -296,8 +308,8 @@ fn notes(state: &ClusterState, next: &ValidSpec, restarts: bool) -> Vec<String> 
         .collect()
 }
 
-fn node_bundle(spec: &ValidSpec) -> Option<&str> {
-    spec.nodes.as_ref().map(|nodes| nodes.bundle.as_str())
+fn node_bundles(spec: &ValidSpec) -> Option<Vec<&str>> {
+    spec.nodes.as_ref().map(|nodes| nodes.bundles().collect())
 }
 
 fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item = String> {
@@ -323,14 +335,15 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
         let which = if next.nodes.is_some() { "nodes joined by kubeadm" } else { "nodes" };
         format!("{which} read spec.addons.kubelet only when they join; on existing ones run `kubeadm upgrade node phase kubelet-config` and restart the kubelet")
     });
-    let drained = causes_rollout(present, next).then(|| {
-        "the nodes that khactl runs are drained and updated in turn; `khactl status` shows the progress".to_owned()
-    });
     let dropped = dropped.map(|found| format!("{} ({})", found.text, found.code));
     let enabled = |spec: &ValidSpec| {
         let addons = &spec.addons;
         [
             addons.coredns.as_ref().is_some_and(|addon| addon.enabled),
+            addons
+                .metrics_server
+                .as_ref()
+                .is_some_and(|addon| addon.enabled),
             addons
                 .kube_proxy
                 .as_ref()
@@ -358,11 +371,9 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
         "with anonymous-auth=false, kubeadm nodes join with `kubeadm join --discovery-file`, and the health checks of an external load balancer \
          need a client certificate or must use TCP".to_owned()
     });
-    [
-        dropped, moved, drained, kubelet, deleted, removed, anonymous,
-    ]
-    .into_iter()
-    .flatten()
+    [dropped, moved, kubelet, deleted, removed, anonymous]
+        .into_iter()
+        .flatten()
 }
 
 fn unused_weights(next: &ValidSpec) -> Option<String> {

@@ -47,7 +47,7 @@ pub(super) async fn replace(
         ));
     }
     let text = format!(
-        "replaced the expired CA {}; `khactl status` shows when the hosts are ready. Next: update its clients (docs/company-ca.md)",
+        "replaced the expired CA {}; `khactl status` shows when the hosts are ready. Next: update its clients (docs/operating/company-ca.md)",
         ca.name
     );
     cluster

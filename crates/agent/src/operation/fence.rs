@@ -194,7 +194,7 @@ pub(super) async fn before_removal(
     };
     drop(state);
     let timeout = Duration::from_millis(LOSS_MS) + job.timeout + AUTOMATIC_MARGIN;
-    let deadline = boottime() + timeout;
+    let (noticed_by, deadline) = (boottime() + PROBE_TIMEOUT / 2, boottime() + timeout);
     let cause = loop {
         match ask_leader(member, actor, name, false).await {
             Ok(FENCED) => {
@@ -205,8 +205,10 @@ pub(super) async fn before_removal(
             }
             Ok(_) if boottime() < deadline => progress.begin("fence").await,
             Ok(_) => break "its kubelet still renews its Lease, or the API is down".to_owned(),
-            Err(error) if error.code == codes::NODE_FENCE_ANSWERS => return false,
-            Err(error) => break error.cause,
+            Err(error) if error.code != codes::NODE_FENCE_ANSWERS => break error.cause,
+            // The node may have lost power a moment ago, and the drain would exempt it from fencing.
+            Err(_) if boottime() < noticed_by => {}
+            Err(_) => return false,
         }
         time::pause(POLL_INTERVAL * 2).await;
     };

@@ -73,6 +73,10 @@ pub(crate) async fn run(
     let mut params = Import::params(request).await;
     let import = Import::read(agent, request, &params, &spec)?;
     let spec = import.as_ref().map_or(spec, |import| import.spec().clone());
+    let stored = agent.member().and_then(|member| {
+        crate::nodes::files::Stored::of(&member.cluster.state(), &member.cluster.sealing())
+    });
+    let spec = crate::nodes::files::for_new_cluster(CONTEXT, spec, stored.as_ref())?;
     let ca = match ca {
         Some(supplied) => Some(company_ca::for_init(agent, &spec, supplied, &progress).await?),
         None => None,
@@ -321,6 +325,7 @@ pub(super) async fn create_cluster(
     nodes.retain(|(name, node)| *name != host_name && node.address != address);
     let mut maintenance = std::mem::take(&mut seed.maintenance);
     maintenance.retain(|marked| nodes.iter().any(|(name, _)| name == marked));
+    let pools = std::mem::take(&mut seed.pools).restore_commands();
     let sets = std::mem::take(&mut seed.manifests);
     let mut params = seed.params.clone();
     params.retain(|_, value| !value.is_empty());
@@ -384,6 +389,9 @@ pub(super) async fn create_cluster(
                 .cluster
                 .propose(actor, RecordCommand::Restore { records }.into())
                 .await?;
+        }
+        for command in pools {
+            member.cluster.propose(actor, command.into()).await?;
         }
         for name in maintenance {
             let mark = TurnCommand::SetMaintenance { name, active: true };

@@ -181,7 +181,10 @@ mod tests {
     fn a_step_has_no_limit_while_a_client_with_a_timeout_waits() {
         for client_has_timeout in [false, true] {
             let (lines, client) = tokio::sync::mpsc::channel(1);
-            let sender = ProgressSender { lines, client_has_timeout };
+            let sender = ProgressSender {
+                lines,
+                client_has_timeout,
+            };
             let after = |now| Progress::new(&sender).has_timed_out(Duration::ZERO, now);
             assert_eq!(after(STEP_TIMEOUT), !client_has_timeout);
             drop(client);

@@ -4,7 +4,7 @@
 //! check ─ leases ─ consensus ─ members ─ etcd ─ kube-apiserver ─ … ─ vip
 //!         │        │           └ etcd restarts as a single member with its existing data
 //!         │        └ one write: this host alone votes, the others are removed, the lease gets a new key
-//!         └ wait until all leases granted by the other hosts have expired (docs/lease.md, M4)
+//!         └ wait until all leases granted by the other hosts have expired (docs/internals/lease.md, M4)
 //! ```
 //!
 //! A lost host cannot be distinguished from a partitioned one, so the operator must have powered the others off. Recovery is refused if
@@ -250,7 +250,7 @@ fn check_data(record: &MemberRecord, copies: &Copies) -> Result<(), AgentError> 
                 "no other host is known to have usable data. `khactl logs etcd` shows why a member exits. \
                  Start the other hosts and try there, or restore a backup: \
                  without a majority of the hosts, power them off, keep their disks, and restore on a clean host. Do not reset \
-                 any host. See docs/troubleshooting.md, A lost quorum; nothing was changed"
+                 any host. See docs/recovering/troubleshooting.md, A lost quorum; nothing was changed"
                     .to_owned()
             });
             let cause = format!("the etcd data on {name} cannot be used: {why}");

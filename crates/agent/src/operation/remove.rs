@@ -224,7 +224,7 @@ impl RemovalRequest {
                 self.context(),
                 format!("without {host_name}, {numbers}"),
                 "start the other hosts first, or join another one. If etcd has permanently lost its majority, see \
-                 docs/troubleshooting.md, A lost quorum",
+                 docs/recovering/troubleshooting.md, A lost quorum",
             )),
         }
     }

@@ -48,7 +48,10 @@ pub(crate) async fn run(
     let guard = lock_membership(agent, &progress, CONTEXT).await?;
     post_removal::refuse(agent, CONTEXT)?;
     let Some(member) = agent.member() else {
-        return clean::run(agent, actor, request, rehearsal, guard, &progress).await;
+        return Box::pin(clean::run(
+            agent, actor, request, rehearsal, guard, &progress,
+        ))
+        .await;
     };
     init::resume_consensus(&member.cluster).await?;
     // Check this before requiring a quorum, because the advice below would suggest a recovery.
@@ -57,11 +60,14 @@ pub(crate) async fn run(
     }
     caught_up(&member.cluster, CONTEXT, init::LOG_TIMEOUT).await.map_err(|error| AgentError {
         advice: "bring a majority of the hosts back, or run `khactl recover` first. If no host has usable etcd data, power them \
-                 off, keep their disks, and restore on a clean host; see docs/disaster-recovery.md".to_owned(),
+                 off, keep their disks, and restore on a clean host; see docs/recovering/disaster-recovery.md".to_owned(),
         ..error
     })?;
     if is_being_created(&member.cluster) {
-        return clean::run(agent, actor, request, rehearsal, guard, &progress).await;
+        return Box::pin(clean::run(
+            agent, actor, request, rehearsal, guard, &progress,
+        ))
+        .await;
     }
     if rehearsal {
         return Err(not_clean(&member.cluster));

@@ -36,6 +36,7 @@ pub(super) struct Seed {
     pub nodes: BTreeMap<String, NodeRecord>,
     /// The nodes in maintenance.
     pub maintenance: Vec<String>,
+    pub pools: khactl_model::state::Pools,
     pub manifests: BTreeMap<String, ManifestSet>,
 }
 
@@ -53,6 +54,7 @@ impl Seed {
             tokens: Vec::new(),
             nodes: BTreeMap::new(),
             maintenance: Vec::new(),
+            pools: khactl_model::state::Pools::default(),
             manifests: BTreeMap::new(),
         })
     }
@@ -111,8 +113,15 @@ impl Seed {
                 preflight::spec_files::refuse(CONTEXT, &[fault])?;
             }
         }
+        let of_nodes = spec.node_files_secret();
+        if let Some((name, content)) = of_nodes.as_ref().zip(spec.new_node_files()) {
+            self.add_secret(name, "", content.0.as_bytes())?;
+        }
         // Earlier revisions do not carry over, so nothing refers to their files.
-        let is_used = |name: &String| spec.files.values().any(|file| file.secret_name() == *name);
+        let is_used = |name: &String| {
+            of_nodes.as_ref() == Some(name)
+                || spec.files.values().any(|file| file.secret_name() == *name)
+        };
         self.secrets
             .retain(|name, _| !name.starts_with(FILE_SECRET) || is_used(name));
         self.prepare_second_keys(spec)?;

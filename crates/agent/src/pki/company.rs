@@ -100,16 +100,16 @@ pub(crate) fn import(
     if chain.is_intermediate() {
         let text = if chain.require_root().is_ok() {
             "ca.crt holds a chain. The API servers will not accept clients of the intermediate's issuers; remove those certificates \
-             from ca.crt on each worker, so that its kubelet does the same (docs/company-ca.md)"
+             from ca.crt on each worker, so that its kubelet does the same (docs/operating/company-ca.md)"
         } else {
             "ca.crt holds an intermediate CA without its root; to have Pods and kubeconfigs get the root, append the rest of its chain \
-             before the import (docs/company-ca.md)"
+             before the import (docs/operating/company-ca.md)"
         };
         found.push(text.to_owned());
     }
     if chain.is_intermediate() && spec.serving_certificates.is_none() {
         let text = "with a company CA, khactl approves no kubelet's serving certificate until spec.servingCertificates allows its \
-                    names and addresses (docs/workers.md)";
+                    names and addresses (docs/getting-started/workers.md)";
         found.push(text.to_owned());
     }
     Ok((ca, found))
@@ -124,7 +124,7 @@ fn with_other_cas(name: CaName, certificate_pem: &str, key_pem: &str) -> Option<
 
 fn warnings(chain: &Chain) -> Vec<String> {
     let text = "the intermediate CA lacks name constraints for DNS names or IP addresses, so a cluster administrator can obtain a \
-                company-trusted certificate for any server (docs/company-ca.md)";
+                company-trusted certificate for any server (docs/operating/company-ca.md)";
     (chain.is_intermediate() && !chain.is_constrained())
         .then(|| text.to_owned())
         .into_iter()
@@ -198,7 +198,7 @@ fn unusable(context: &str, error: &ChainError) -> AgentError {
         ChainError::Expired(..) | ChainError::NotYetValid(..) => {
             "check this host's clock, or get a current certificate"
         }
-        _ => "get a certificate that meets the requirements in docs/company-ca.md",
+        _ => "get a certificate that meets the requirements in docs/operating/company-ca.md",
     };
     AgentError::new(
         codes::CA_CHAIN_UNUSABLE,

@@ -198,7 +198,7 @@ pub(crate) fn sign(
             codes::CA_CHAIN_UNUSABLE,
             &context,
             format!("the CA {} has expired", ca.name()),
-            "check the leader's clock, and replace the CA (docs/company-ca.md#expiry)",
+            "check the leader's clock, and replace the CA (docs/operating/company-ca.md#expiry)",
         ));
     }
     let restored_at_ms = state

@@ -50,6 +50,7 @@ pub(crate) fn for_user(
             ),
         ));
     }
+    let bundle = spec.control_plane.bundle.clone().unwrap_or_default();
     if client.is_none() {
         let stored = StoredPair::read("admin", |file| read(&cluster.config, file))?;
         let active = state.active_key(Key::Kubernetes);
@@ -58,6 +59,7 @@ pub(crate) fn for_user(
             return Ok(v1::KubeconfigResponse {
                 yaml: yaml.to_string(),
                 expires_at_ms: 0,
+                bundle,
             });
         }
     }
@@ -77,6 +79,7 @@ pub(crate) fn for_user(
     Ok(v1::KubeconfigResponse {
         yaml: yaml.to_string(),
         expires_at_ms: not_after_s * 1000,
+        bundle,
     })
 }
 

@@ -225,6 +225,6 @@ fn unreadable(context: &str, lost: &[String]) -> AgentError {
         ),
         "keep it until no data needs it: (1) apply a configuration that lists it after the provider that is to write \
          (`identity` to stop encrypting), and wait for the rollout; (2) rewrite the data, for example `kubectl get secrets \
-         -A -o json | kubectl replace -f -`; (3) remove it. For other cases see docs/encryption.md; nothing was changed",
+         -A -o json | kubectl replace -f -`; (3) remove it. For other cases see docs/operating/encryption.md; nothing was changed",
     )
 }

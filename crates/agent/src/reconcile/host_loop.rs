@@ -255,6 +255,9 @@ impl HostLoop {
             .extend(self.member.workloads.host_problems.borrow().clone());
         report
             .problems
+            .extend(self.member.workloads.service_problems.borrow().clone());
+        report
+            .problems
             .extend(self.member.workloads.issuer_problems.borrow().clone());
         report
             .problems

@@ -2,10 +2,14 @@
 //! node agent.
 
 mod attach;
+pub(crate) mod fencing;
+mod lost;
 mod objects;
+mod withdraw;
 
 use khactl_model::nodes::NodeFacts;
 use khactl_model::state::RecordCommand;
+use khactl_plan::nodes::lost::to_reset;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +23,8 @@ use crate::time;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Changes that follow each other within this time are handled together.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+/// The time for a quorum to acknowledge a new leader.
+const FIRST_HEARTBEAT: Duration = Duration::from_millis(50);
 /// How often the node bundle's manifest is read again.
 const BUNDLE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -34,13 +40,25 @@ pub(crate) fn spawn(agent: &Agent, member: &Arc<Member>, hub: &Arc<Hub>) {
     });
 }
 
+/// Returns when this host has won an election, because the previous leader may be a lost node.
+async fn elected(member: &Member) {
+    let mut status = member.cluster.raft.status();
+    for is_leader in [false, true] {
+        let _ = status.wait_for(|raft| raft.is_leader == is_leader).await;
+    }
+    time::pause(FIRST_HEARTBEAT).await;
+}
+
 async fn follow_leadership(member: &Member, hub: &Hub) {
     let term = || {
         let raft = member.cluster.raft_view();
         (raft.leading && member.cluster.state().runs_etcd()).then_some(raft.term)
     };
     loop {
-        time::tick(POLL_INTERVAL).await;
+        tokio::select! {
+            () = time::tick(POLL_INTERVAL) => {}
+            () = elected(member) => {}
+        }
         let Some(led) = term() else { continue };
         // An outdated state could tell a node to stop or to reboot.
         if member.cluster.barrier_once().await.is_err() {
@@ -59,6 +77,8 @@ async fn follow_leadership(member: &Member, hub: &Hub) {
             () = deposed => {}
             () = publish(member, hub) => {}
             () = follow_facts(member) => {}
+            () = Box::pin(fencing::run(member)) => {}
+            () = Box::pin(lost::run(member)) => {}
             () = Box::pin(objects::run(member)) => {}
         }
         hub.publish(None);
@@ -71,22 +91,22 @@ async fn publish(member: &Member, hub: &Hub) {
     loop {
         applied.mark_unchanged();
         let state = member.cluster.state();
-        let (mut config, mut snapshot) = (None, None);
+        let (mut configs, mut snapshot) = (khactl_model::nodes::NodeConfigs::NONE, None);
         if let Some(spec) = current.active(&state)
-            && let Some(nodes) = &spec.nodes
+            && spec.nodes.is_some()
         {
-            let found = bundle::nodes::digest(&nodes.bundle).await;
-            config = found.map(|(digest, manifest)| {
-                khactl_plan::nodes::config(&spec, &digest, &manifest.kubernetes)
-            });
-            snapshot = Some(Snapshot::new(&spec, &state, config.clone()));
+            configs = bundle::nodes::Found::of(&spec).await.configs(&spec);
+            snapshot = Some(Snapshot::new(&spec, &state, configs.clone()));
+            let pulls = crate::nodes::files::pulls(&member.cluster, &state, &spec);
+            let lost = to_reset(&spec, &state, &member.nodes.borrow(), time::boot_ms());
+            snapshot = snapshot.map(|snapshot| snapshot.with_pulls(pulls).with_lost(lost));
         }
         let newest = member.cluster.state();
         member.nodes.send_if_modified(|facts| {
             facts
                 .reports
                 .retain(|name, _| newest.nodes.records.contains_key(name));
-            std::mem::replace(&mut facts.config, config) != facts.config
+            std::mem::replace(&mut facts.configs, configs) != facts.configs
         });
         hub.publish(snapshot);
         // Applying an entry copies the state while another reference to it exists.

@@ -1,4 +1,4 @@
-//! Services of type `LoadBalancer` at the VIP (docs/services.md). The decisions are in `khactl_plan::failover::services`.
+//! Services of type `LoadBalancer` at the VIP (docs/operating/services.md). The decisions are in `khactl_plan::failover::services`.
 //!
 //! ```text
 //! API ──watches──▶ feed ──┬──▶ host: this member's khavip, so that it has the backends before it holds the VIP

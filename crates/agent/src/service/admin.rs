@@ -87,7 +87,11 @@ impl AdminService {
         F: Future<Output = Result<(), AgentError>> + Send + 'static,
     {
         let (sender, receiver) = mpsc::channel(64);
-        let run = run(Arc::clone(&self.agent), sender.clone());
+        let progress = ProgressSender {
+            lines: sender.clone(),
+            client_has_timeout: caller.has_timeout,
+        };
+        let run = run(Arc::clone(&self.agent), progress);
         let stopping = self.agent.tasks.stopping();
         self.agent.tasks.spawn(name, async move {
             tokio::select! {
@@ -500,7 +504,13 @@ impl Admin for AdminService {
         let member = self.member("change the cluster's spec")?;
         let request = request.into_inner();
         Ok(Response::new(
-            configure::apply(&member, &actor, &request, &self.agent.digests).await?,
+            Box::pin(configure::apply(
+                &member,
+                &actor,
+                &request,
+                &self.agent.digests,
+            ))
+            .await?,
         ))
     }
 

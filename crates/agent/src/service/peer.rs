@@ -7,7 +7,6 @@ use khactl_proto::entry;
 use khactl_proto::v1::{self, peer_server::Peer};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
@@ -16,7 +15,7 @@ use crate::error::AgentError;
 use crate::lifecycle::address;
 use crate::lifecycle::membership::require_member;
 use crate::net;
-use crate::operation::{maintenance, remove, restart};
+use crate::operation::{fence, maintenance, remove, restart};
 use crate::pki::issue;
 use crate::preflight;
 use crate::preflight::{argument_files, rollout, vip_change};
@@ -277,6 +276,27 @@ impl Peer for PeerService {
         ))
     }
 
+    async fn begin_fence(
+        &self,
+        request: Request<v1::BeginFenceRequest>,
+    ) -> Result<Response<v1::BeginFenceResponse>, Status> {
+        let caller = self.caller(&request)?;
+        let request = request.into_inner();
+        let actor = actor_of(&caller, request.actor);
+        let begun = fence::begin(&self.member, &actor, &request.node, request.powered_off);
+        let fenced = Box::pin(begun).await?;
+        Ok(Response::new(v1::BeginFenceResponse { fenced }))
+    }
+
+    async fn check_fencing(
+        &self,
+        request: Request<v1::CheckFencingRequest>,
+    ) -> Result<Response<v1::FencingCheck>, Status> {
+        self.caller(&request)?;
+        let checked = fence::check_here(&self.member, &request.get_ref().node).await?;
+        Ok(Response::new(checked))
+    }
+
     async fn list_nodes(
         &self,
         request: Request<v1::ListNodesRequest>,
@@ -398,10 +418,7 @@ impl Peer for PeerService {
                 "a host can share only its own clients",
             ));
         }
-        self.khavip
-            .clients()
-            .remember(time::within(Duration::from_secs(1), list))
-            .await
+        self.khavip.remember(list).await
     }
 
     async fn events(

@@ -51,7 +51,7 @@ pub struct Cluster {
     reports: Mutex<Reports>,
     /// The new addresses of other hosts that are not recorded yet.
     pub announced: Arc<Announced>,
-    /// A linearizable read has succeeded since this start (docs/lease.md, A8).
+    /// A linearizable read has succeeded since this start (docs/internals/lease.md, A8).
     pub confirmed: AtomicBool,
     /// Held while a removal is validated and started, so that the next validation accounts for it.
     pub removing: tokio::sync::Mutex<()>,

@@ -1,4 +1,4 @@
-//! The latest report from each host. They exist only in the leader's memory, so a new leader collects them again (docs/lease.md, M2).
+//! The latest report from each host. They exist only in the leader's memory, so a new leader collects them again (docs/internals/lease.md, M2).
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentState, HostReport, VipMeasured};

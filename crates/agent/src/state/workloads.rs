@@ -14,6 +14,8 @@ pub struct Workloads {
     pub leader: watch::Sender<WorkloadView>,
     /// The Services that this host's API server cannot reach.
     pub host_problems: watch::Sender<Vec<Problem>>,
+    /// What keeps this host from serving the Services at the VIP.
+    pub service_problems: watch::Sender<Vec<Problem>>,
     /// The OIDC issuers that this host cannot reach.
     pub issuer_problems: watch::Sender<Vec<Problem>>,
     /// What keeps this member from becoming a node.

@@ -28,7 +28,7 @@ pub(crate) async fn scan(
             codes::SECRETS_IN_EXTERNAL_ETCD,
             CONTEXT,
             cause,
-            "use an encryption configuration of your own; see docs/encryption.md",
+            "use an encryption configuration of your own; see docs/operating/encryption.md",
         )
     })?;
     let client = etcd_client::connect(

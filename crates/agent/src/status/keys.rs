@@ -43,14 +43,16 @@ pub(super) fn describe_chain(status: &mut ClusterStatus, state: &ClusterState, n
     let Some(chain) = chain.filter(Chain::is_intermediate) else {
         return;
     };
-    let problem = |code: &str, host: &str, text: String| Problem {
+    let problem = |code: &str, host: &str, text: String| {
+        Problem {
         code: code.to_owned(),
         host: host.to_owned(),
         subject: String::new(),
         text,
         advice:
-            "request a new intermediate with `khactl certs csr kubernetes` (docs/company-ca.md)"
+            "request a new intermediate with `khactl certs csr kubernetes` (docs/operating/company-ca.md)"
                 .to_owned(),
+    }
     };
     if let Some(end_s) = chain
         .not_after_s()

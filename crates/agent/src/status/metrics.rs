@@ -224,6 +224,9 @@ fn nodes(out: &mut Samples, view: &NodesView<'_>) {
             float(all.iter().filter(|node| node.state == state).count()),
         );
     }
+    let lost = view.facts.reach.values().filter(|reach| reach.is_lost());
+    out.set(m::NODES_LOST, float(lost.count()));
+    out.set(m::NODES_MASS_LOSS, view.facts.mass_loss);
     let summary = summarize(all);
     out.set(m::NODES_UP_TO_DATE, summary.up_to_date);
     out.set(m::NODES_REBOOT_REQUIRED, summary.reboot_required);
@@ -292,6 +295,16 @@ fn lease(out: &mut Samples, status: &v1::VipStatusResponse) {
 fn balancer(out: &mut Samples, status: &v1::VipStatusResponse) {
     out.set(m::CONNECTIONS, float(status.connections));
     out.set(m::CONNECTIONS_LIMIT, float(status.connections_max));
+    for service in &status.services {
+        let port = service.port.to_string();
+        for (metric, value) in [
+            (m::SERVICE_CONNECTIONS, service.connections),
+            (m::SERVICE_CONNECTIONS_LIMIT, service.connections_max),
+            (m::SERVICE_NODES_UP, service.healthy.into()),
+        ] {
+            out.with(metric, &[&port], float(value));
+        }
+    }
     for backend in &status.backends {
         let name = backend.host.as_str();
         out.with(m::BACKEND_UP, &[name], backend.healthy);

@@ -20,7 +20,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The view is meaningful only on the leader.
-pub(super) fn view<'a>(
+pub(crate) fn view<'a>(
     spec: &'a ClusterSpec,
     state: &'a ClusterState,
     facts: &'a NodeFacts,

@@ -189,6 +189,8 @@ pub(super) fn complete(status: &mut ClusterStatus, member: &Member, spec: &Clust
         .extend(health::node_restriction_dropped(spec));
     let unprotected = khactl_plan::nodes::protection::advisory(spec, state.feature_level);
     status.advisories.extend(unprotected);
+    let request_limit = khactl_plan::nodes::lost::advisory(spec, &state);
+    status.advisories.extend(request_limit);
     // Below level 1 the field cannot be set, which another advisory covers.
     status
         .advisories

@@ -1,5 +1,5 @@
 //! Cleans up after a khavip that is confirmed dead. The one-shot `khavip release` closes the gate, removes the address and releases the
-//! lease, so that the other hosts need not wait for it to expire (docs/lease.md, K1 to K5).
+//! lease, so that the other hosts need not wait for it to expire (docs/internals/lease.md, K1 to K5).
 //!
 //! The thread that waits for the exit and the one-shot both have real-time priority. On a busy host either could otherwise wait tens of
 //! milliseconds for a CPU while no host holds the VIP.

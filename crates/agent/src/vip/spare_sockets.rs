@@ -1,6 +1,6 @@
 //! Holds duplicate descriptors of khavip's packet sockets. Closing the last descriptor of a packet socket waits for an RCU grace
 //! period. For a killed process these waits run in sequence before its exit is visible: about 50 ms for four sockets, during which its
-//! VIP must not be released (docs/lease.md, K1). With duplicates here, the exit is visible at once, and the sockets are closed in the
+//! VIP must not be released (docs/internals/lease.md, K1). With duplicates here, the exit is visible at once, and the sockets are closed in the
 //! background after the release.
 //!
 //! The duplicates are never read or written. Packets that arrive between the exit and the release stay in the bounded kernel queues and

@@ -121,7 +121,7 @@ impl World {
         }
     }
 
-    /// Checks M1 and M2 (docs/lease.md) against the actual history instead of the leader's reports.
+    /// Checks M1 and M2 (docs/internals/lease.md) against the actual history instead of the leader's reports.
     fn check_change(&mut self, epoch: u64, members: &[u64]) {
         let after: BTreeSet<u64> = self.state.lease.members.iter().copied().collect();
         let before: BTreeSet<u64> = members.iter().copied().collect();

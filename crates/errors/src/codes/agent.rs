@@ -81,7 +81,7 @@ sections! {
         VIP_NOT_HELD = "KHA3023",
             "No host holds the VIP, so requests to it fail. The balancer on `127.0.0.1` still works on each host.",
             "`khactl status` shows why each host does not hold it. See [no host holds the \
-             VIP](troubleshooting.md#no-host-holds-the-vip).";
+             VIP](recovering/troubleshooting.md#no-host-holds-the-vip).";
         CRASH_LEASE_LOST = "KHA3024",
             "Crash loop: a controller cannot renew its Lease in time, and exits.",
             "Check the API server, etcd's disk and the CPU load on that host, or raise the controller's `leaderElection` times.";
@@ -97,7 +97,7 @@ sections! {
         AGENT_CANNOT_LISTEN = "KHA3040",
             "khad cannot serve on its address: 9443/tcp is in use, or the address is not this host's.",
             "Fix the named cause (`ss -ltnp` shows the port's owner) and restart khad. If the host has a [new \
-             address](operations.md#changing-a-hosts-address), set `advertiseAddress`.";
+             address](operating/operations.md#changing-a-hosts-address), set `advertiseAddress`.";
         MEMBER_FILE_CORRUPT = "KHA3041",
             "`state/member.json` is corrupt and has no intact copy, so the host does not know its cluster. khad stays up and does \
              not supervise.",

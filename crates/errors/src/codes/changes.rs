@@ -20,7 +20,7 @@ sections! {
             "The cluster name is immutable, because kubeconfigs and each host's local state contain it.",
             "Keep the current value.";
         NEW_VIP_UNUSABLE = "KHA2311",
-            "The [new VIP](endpoint.md#changing-the-vip) is in use, a host has no network for it, or a host cannot be checked. \
+            "The [new VIP](operating/endpoint.md#changing-the-vip) is in use, a host has no network for it, or a host cannot be checked. \
              Nothing was changed.",
             "Choose a free address in the hosts' network. Start, upgrade or remove the named hosts.";
         VIP_INTERFACE_IMMUTABLE = "KHA2312",
@@ -37,7 +37,7 @@ sections! {
             "Keep the current mode, or create a new cluster.";
         VERSION_NEEDS_UPGRADE = "KHA2317",
             "Only an upgrade changes the Kubernetes version or the bundle.",
-            "Run [`khactl upgrade apply`](upgrades.md). After an upgrade, copy both values from `khactl config show` into your spec \
+            "Run [`khactl upgrade apply`](operating/upgrades.md). After an upgrade, copy both values from `khactl config show` into your spec \
              file.";
         FIELD_IMMUTABLE = "KHA2318",
             "The field affects certificates or ports that would have to change on all hosts at once, or this version cannot change \
@@ -70,7 +70,7 @@ sections! {
              marked unhealthy.",
             "Correct the path, scheme or CA file.";
         ARGUMENT_FILE_UNUSABLE = "KHA2333",
-            "A [file that an argument names](supervision.md#files-that-arguments-name) is unusable for the component's user on a \
+            "A [file that an argument names](reference/supervision.md#files-that-arguments-name) is unusable for the component's user on a \
              host, or differs between hosts that must agree. Nothing was changed.",
             "Fix the named path on the named host.";
         ENCRYPTION_CHANGE_UNCHECKED = "KHA2334",
@@ -78,9 +78,9 @@ sections! {
             "Start or upgrade khad there, or remove a host that is permanently lost.";
         ENCRYPTION_KEY_IN_USE = "KHA2335",
             "The change would remove an encryption provider or key that is still in use, or the keys in use cannot be determined.",
-            "Follow the [procedure for removing a key](encryption.md#removing-a-key-or-turning-encryption-off).";
+            "Follow the [procedure for removing a key](operating/encryption.md#removing-a-key-or-turning-encryption-off).";
         FEATURE_LEVEL_TOO_LOW = "KHA2340",
-            "A feature requires a higher [feature level](install.md#feature-levels) than the cluster has.",
+            "A feature requires a higher [feature level](getting-started/install.md#feature-levels) than the cluster has.",
             "Upgrade the named hosts, then run `khactl upgrade features`.";
         FEATURE_LEVEL_UNSUPPORTED = "KHA2341",
             "The feature level cannot be raised, because a host runs an older khad or does not report.",
@@ -92,7 +92,7 @@ sections! {
             "There is no component of that name.",
             "Name one of those that the message lists.";
         RESTART_UNSAFE = "KHA2351",
-            "The [restart](operations.md#restarting-a-component) would lose quorum or the last ready instance, or one of its hosts \
+            "The [restart](operating/operations.md#restarting-a-component) would lose quorum or the last ready instance, or one of its hosts \
              does not report or does not run the component.",
             "Restore the other hosts first, or restart a single host with `--host`.";
         OPERATION_ALREADY_RUNNING = "KHA2352",
@@ -109,15 +109,15 @@ sections! {
             "The operation was paused or had advanced when the leader's step arrived.",
             "None. The leader plans again.";
         ARGUMENT_BREAKS_KHACTL = "KHA2360",
-            "An entry of `extraArgs` would break [something that khactl depends on](components.md#flags-that-khactl-depends-on). \
+            "An entry of `extraArgs` would break [something that khactl depends on](operating/components.md#flags-that-khactl-depends-on). \
              Nothing was changed.",
             "Correct or remove the named flag.";
         SPEC_FILE_INVALID = "KHA2361",
-            "An entry of [`spec.files`](components.md#files) is malformed or has no stored content, or a flag names a file that the \
+            "An entry of [`spec.files`](operating/components.md#files) is malformed or has no stored content, or a flag names a file that the \
              spec lacks. Nothing was changed.",
             "Correct the file or the flag, and give the file its `content`.";
         ADDRESS_CHANGE_REFUSED = "KHA2365",
-            "A host's [new address](operations.md#changing-a-hosts-address) is in use, unusable or unreachable, the host has not \
+            "A host's [new address](operating/operations.md#changing-a-hosts-address) is in use, unusable or unreachable, the host has not \
              finished joining, or it still answers at its previous address.",
             "Fix the cause in the message. khad retries.";
     }
@@ -130,7 +130,7 @@ sections! {
             "khad cannot read the objects that it was sent, or cannot render an add-on.",
             "Use the same version of khactl and khad. Check `spec.addons`.";
         SET_TOO_LARGE = "KHA2402",
-            "The set, or all sets together, exceed a [limit](manifests.md#storage-and-limits).",
+            "The set, or all sets together, exceed a [limit](operating/manifests.md#storage-and-limits).",
             "Split the set, or delete another one.";
         OBJECT_IN_OTHER_SET = "KHA2403",
             "Another set already declares the object.",

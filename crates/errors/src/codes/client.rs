@@ -4,7 +4,7 @@ sections! {
     "KHA04xx: authorization",
     "" {
         PERMISSION_DENIED = "KHA0401",
-            "The caller may not make the call: the user's [role](remote-access.md#roles) is too low, the user is revoked or \
+            "The caller may not make the call: the user's [role](operating/remote-access.md#roles) is too low, the user is revoked or \
              expired, the command needs root on the host, or an agent call comes from outside the cluster.",
             "Ask an admin for a new identity with the role that the message names, or run khactl as root on the host, without \
              `--endpoint`.";

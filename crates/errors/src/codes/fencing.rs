@@ -2,7 +2,7 @@
 
 sections! {
     "KHA462x: fencing nodes",
-    "See [Fencing nodes](node-fencing.md)." {
+    "See [Fencing nodes](recovering/node-fencing.md)." {
         NODE_FENCE_ANSWERS = "KHA4620",
             "A node is not fenced, because it answers a member, or the members have no recent probe of it.",
             "Power the node off, and run the command again.";
@@ -26,7 +26,7 @@ sections! {
             "Repair the nodes in the message, or power them off and fence or remove them.";
         NODE_FENCE_CHECK_FAILED = "KHA4627",
             "`spec.nodes.fencing.checkCommand` failed on a member.",
-            "See the command's output above the error, and [Fence agents](fence-agents.md).";
+            "See the command's output above the error, and [Fence agents](operating/fence-agents.md).";
         NODE_FENCE_NO_CHECK = "KHA4628",
             "The spec has no `spec.nodes.fencing.checkCommand`.",
             "Add it with `khactl config apply`.";

@@ -2,7 +2,7 @@
 
 sections! {
     "KHA460x: lost nodes",
-    "See [Lost nodes](lost-nodes.md)." {
+    "See [Lost nodes](recovering/lost-nodes.md)." {
         NODE_STATUS_LOST = "KHA4600",
             "A node that answered earlier now answers no member's ping, and no connection to 10250/tcp.",
             "Check the host's power and network. When it returns, its kubelet puts its Pods back into their Services.";

@@ -49,7 +49,7 @@ sections! {
         SEVERAL_HISTORIES = "KHA2515",
             "The source holds several histories of the cluster, because a copy of it has written there too, or because etcd is down \
              and a later history may be this cluster's own; or it lacks the history that `--history` names.",
-            "Choose one with `--history ID`. See [Histories](backup.md#histories).";
+            "Choose one with `--history ID`. See [Histories](operating/backup.md#histories).";
         HISTORY_NOT_DELETED = "KHA2516",
             "`khactl backup delete-history` found no such foreign history, etcd does not answer, or a target would be left without \
              a backup of this cluster.",
@@ -99,7 +99,7 @@ sections! {
         ETCD_DATA_SUSPECT = "KHA2540",
             "No backup was taken, or `recover` changed nothing: etcd has a CORRUPT alarm or members with different data, and no \
              majority of hashes shows which data is good.",
-            "Start the members that are down. Otherwise see [Members that differ](repair.md#members-that-differ).";
+            "Start the members that are down. Otherwise see [Members that differ](recovering/repair.md#members-that-differ).";
         RECOVER_DATA_DAMAGED = "KHA2541",
             "`khactl recover` was run on a host whose etcd data is missing, damaged or rolled back. Nothing was changed.",
             "Run it on the host that the message names, or restore a backup. Do not reset any host.";
@@ -109,7 +109,7 @@ sections! {
         REMOVAL_LOSES_GOOD_COPY = "KHA2543",
             "etcd's members have different data, and the host to be removed has, or may have, the good copy.",
             "Repair or remove the corrupt member first. If no majority agrees, see [Members that \
-             differ](repair.md#members-that-differ).";
+             differ](recovering/repair.md#members-that-differ).";
         TARGET_NOT_MOUNTED = "KHA2550",
             "A directory target is not mounted: `/etc/fstab` lists a mount point above it that has nothing mounted, or a share \
              lacks the cluster's directory although it has had backups.",
@@ -155,7 +155,7 @@ sections! {
     "" {
         UPGRADE_BUNDLE_INVALID = "KHA2700",
             "The bundle's path is invalid, a bundle cannot be read on this host, or the cluster is in external mode.",
-            "[Import the bundle](bundles.md#importing-a-bundle), and name the directory that the import prints. In external mode, \
+            "[Import the bundle](getting-started/bundles.md#importing-a-bundle), and name the directory that the import prints. In external mode, \
              use the tool that runs the control plane.";
         UPGRADE_CONFLICT = "KHA2701",
             "Another upgrade or rotation is unfinished, or an upgrade took place after this one was checked.",
@@ -166,10 +166,10 @@ sections! {
         UPGRADE_IRREVERSIBLE = "KHA2703",
             "The upgrade cannot be rolled back: it has passed an irreversible step, or the previous version does not support a \
              kubelet.",
-            "Complete it, or [restore on a clean host](upgrades.md#a-failure-after-an-irreversible-step). Downgrade or delete the \
+            "Complete it, or [restore on a clean host](operating/upgrades.md#a-failure-after-an-irreversible-step). Downgrade or delete the \
              named Nodes.";
         UPGRADE_CHECKS_FAILED = "KHA2704",
-            "The upgrade's [checks](upgrades.md#checks) failed. Nothing was changed.",
+            "The upgrade's [checks](operating/upgrades.md#checks) failed. Nothing was changed.",
             "Fix each listed cause.";
         FOLLOWED_OPERATION_HALTED = "KHA2705",
             "The leader paused the upgrade or rotation that the command was following.",
@@ -179,10 +179,10 @@ sections! {
             "Fix the cause in the message, then rerun the command.";
         KEY_NOT_FOUND = "KHA2710",
             "The cluster has no key of that name.",
-            "Use a name from `khactl certs list`, or `all`. The key `encryption` exists once [encryption](encryption.md) is on.";
+            "Use a name from `khactl certs list`, or `all`. The key `encryption` exists once [encryption](operating/encryption.md) is on.";
         ROTATION_CHECKS_FAILED = "KHA2711",
             "The cluster is unhealthy, or a setting would keep a component on the old key. Nothing was changed.",
-            "See the [requirements](certificates.md#requirements). Remove a host that is permanently lost.";
+            "See the [requirements](operating/certificates.md#requirements). Remove a host that is permanently lost.";
         SEALING_KEY_EXPOSED = "KHA2712",
             "A former host has had the sealing key, which would protect the new keys.",
             "Run `khactl certs rotate-ca sealing-key` first.";
@@ -194,19 +194,19 @@ sections! {
             "Remove that flag.";
         SECRETS_IN_EXTERNAL_ETCD = "KHA2715",
             "The Secrets are in an etcd that khactl does not run.",
-            "Use [your own encryption configuration](encryption.md#using-your-own-configuration).";
+            "Use [your own encryption configuration](operating/encryption.md#using-your-own-configuration).";
         CA_CHAIN_UNUSABLE = "KHA2716",
             "The key and certificates are not a usable CA. The message names the certificate and its fault.",
-            "See the [requirements](company-ca.md#requirements).";
+            "See the [requirements](operating/company-ca.md#requirements).";
         CA_EXCLUDES_NAMES = "KHA2717",
             "The name constraints of the Kubernetes CA exclude a name or an address of the API.",
-            "Use a permitted name, or get a certificate that [permits it](company-ca.md#name-constraints).";
+            "Use a permitted name, or get a certificate that [permits it](operating/company-ca.md#name-constraints).";
         CA_REQUEST_MISSING = "KHA2718",
             "The cluster has no pending signing request, or that request has another type of key.",
             "Run `khactl certs csr kubernetes`, with `--new-key` to replace a pending request.";
         CA_CERTIFICATE_REQUIRED = "KHA2719",
             "The rotation would replace a company CA with a self-signed one.",
-            "[Install a new intermediate](company-ca.md#on-a-running-cluster), or add `--self-signed`.";
+            "[Install a new intermediate](operating/company-ca.md#on-a-running-cluster), or add `--self-signed`.";
     }
     "KHA28xx: users and events",
     "" {

@@ -87,7 +87,7 @@ sections! {
             "See `khactl status`, then retry.";
         KUBECONFIG_ADMIN_ONLY = "KHA2050",
             "The host keeps a certificate only for `kubernetes-admin`.",
-            "Add `--ttl` or `--group` to [issue one](security.md#kubeconfigs) for another user.";
+            "Add `--ttl` or `--group` to [issue one](operating/security.md#kubeconfigs) for another user.";
         KUBECONFIG_EXTERNAL_MODE = "KHA2051",
             "khactl cannot issue a kubeconfig in `mode: external`, because it does not have the API servers' CA.",
             "Use the existing kubeconfig (kubeadm: `/etc/kubernetes/admin.conf`) with the VIP and balancer port as the server.";
@@ -97,15 +97,15 @@ sections! {
              Upgrade an older khad.";
         KUBECONFIG_WITHOUT_ISSUER = "KHA2053",
             "`khactl kubeconfig --oidc` found no issuer in the spec.",
-            "Add [`spec.authentication.oidc`](oidc.md).";
+            "Add [`spec.authentication.oidc`](operating/oidc.md).";
         HOST_BUSY = "KHA2060",
-            "Another `init`, `join` or `recover` is running on this host and did not finish within ten minutes.",
+            "Another `init`, `join` or `recover` is running on this host and did not finish in time.",
             "`khactl status` shows what it is waiting for.";
         INCOMPLETE_INIT_DIFFERS = "KHA2061",
             "An incomplete `init`, import or restore on this host used a different source, spec, host name or address.",
             "Rerun the command with the original values, or start over with `khactl reset`.";
         STEP_TIMED_OUT = "KHA2063",
-            "The command waited ten minutes for one step of an operation. The message says what is missing.",
+            "The command timed out after one step of an operation had waited for ten minutes or more. The message says what is missing.",
             "Fix the cause (`khactl logs etcd`, `khactl logs kube-apiserver`) and rerun the command to follow the operation again.";
         LOG_NOT_CAUGHT_UP = "KHA2064",
             "This host's copy of the Raft log did not catch up in time.",
@@ -146,7 +146,7 @@ sections! {
             "The removal would leave Raft, etcd or the VIP lease without a quorum of running members, or leave no running \
              control-plane host.",
             "Start the other hosts or join a new one first. If etcd has permanently lost quorum, see [lost \
-             quorum](troubleshooting.md#a-lost-quorum).";
+             quorum](recovering/troubleshooting.md#a-lost-quorum).";
         REMOVAL_REDUCES_TOLERANCE = "KHA2085",
             "The removal would reduce the number of host failures that the cluster tolerates.",
             "Join another host first, or pass `--force`.";
@@ -168,7 +168,7 @@ sections! {
             "A working cluster depends on the host that you are resetting, or the host has the only intact etcd data. The message \
              says which.",
             "Run `khactl leave` first, or reset with `--force` and then run `khactl remove cp2` on another host. If it has the only \
-             intact data, [recover](troubleshooting.md#a-lost-quorum) on it instead.";
+             intact data, [recover](recovering/troubleshooting.md#a-lost-quorum) on it instead.";
         RESET_MEMBERSHIP_UNKNOWN = "KHA2091",
             "The host that you are resetting is a member according to its local state, and khad or a quorum is unavailable. Other \
              hosts may depend on it.",

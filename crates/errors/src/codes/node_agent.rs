@@ -41,8 +41,10 @@ sections! {
             "containerd or the kubelet failed with a new bundle or kubelet configuration, so the node has returned to the previous one.",
             "Run `khactl logs kubelet` or `khactl logs containerd` on the node, and correct the spec.";
         NODE_HOST_STATE_DAMAGED = "KHA4213",
-            "containerd's state is damaged, although khanode has rebuilt it three times within an hour.",
-            "Check the node's disk. Then `systemctl restart khanode` rebuilds the state, which restarts the node's Pods.";
+            "containerd's state is lost or damaged. khanode does not rebuild it, because automatic repairs are off, the feature level \
+             is below 3, or it has done so three times within an hour.",
+            "Check the node's disk. Then run `touch /var/lib/khactl-node/rebuild-containerd` there. That restarts the node's Pods, \
+             and deletes its images.";
         NODE_HOST_PORTS_UNMAPPED = "KHA4214",
             "The rules for Pods' host ports are missing from the packet filter, and khanode cannot restore them.",
             "Check that `iptables -t nat -S` works on the node, or delete the Pods that have a `hostPort`.";

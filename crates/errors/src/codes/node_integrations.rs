@@ -2,7 +2,7 @@
 
 sections! {
     "KHA484x: runtime handlers and network plug-ins",
-    "`khactl status` reports these codes for the [tools that extend a node](integrations.md)." {
+    "`khactl status` reports these codes for the [tools that extend a node](operating/integrations.md)." {
         NODE_HOST_DROP_IN_BROKEN = "KHA4840",
             "A file in `/etc/containerd/conf.d` is unreadable or invalid, or containerd fails with it. containerd runs without that file.",
             "Correct or remove the file. khanode tries it again when it changes.";
@@ -16,7 +16,7 @@ sections! {
         NODE_HOST_POD_OUTSIDE_RANGE = "KHA4843",
             "Advisory: the network plug-in has given a Pod an address outside `spec.network.podCidr`. Such addresses can collide with \
              other networks, and kube-proxy treats their traffic as external.",
-            "Give the plug-in [the spec's range](integrations.md#networkpolicy), and recreate the Pods.";
+            "Give the plug-in [the spec's range](operating/integrations.md#networkpolicy), and recreate the Pods.";
         NODE_HOST_DROP_INS_UNUSED = "KHA4844",
             "Advisory: `/etc/containerd/conf.d` has files that containerd does not use, because `spec.nodes.containerd.standardPaths` is unset.",
             "Check the files, and set it to `true`. Set it to `false` to keep ignoring them.";

@@ -18,7 +18,7 @@ sections! {
             "Fix the reported cause. If the host's address has changed, restore it, or join the node again with a new token.";
         OVERLAY_HOST_SETTING_FAILED = "KHA4305",
             "khanode cannot configure firewalld, iptables or NetworkManager, which may then interfere with Pod traffic.",
-            "Fix the reported cause. [Nodes](nodes.md) lists the settings.";
+            "Fix the reported cause. [Nodes](getting-started/nodes.md) lists the settings.";
         OVERLAY_FAMILIES_DIFFER = "KHA4306",
             "The recorded addresses of two hosts are of different IP families, so no tunnel connects their Pods.",
             "Give all hosts an `advertiseAddress` of the same family, and join the changed nodes again.";

@@ -23,7 +23,7 @@ sections! {
             "Find out what changed the node. `khactl maintenance begin HOST` and `khactl maintenance end HOST` let it be updated again.";
         DRAIN_NODE_DOWN = "KHA4407",
             "A drain cannot finish, because the Node is not Ready and its kubelet does not confirm that its Pods have stopped. The host stays in maintenance.",
-            "Bring the node back. If it is permanently lost, power it off and run `khactl remove HOST`, which lets StatefulSets replace the Pods.";
+            "Bring the node back, or power it off and [fence](recovering/node-fencing.md) or remove it, which lets StatefulSets replace the Pods.";
         DRAIN_POD_TERMINATING = "KHA4408",
             "A drain waits for a Pod that is still Terminating after its grace period, usually because of a finalizer or a volume that does not unmount.",
             "`kubectl describe pod` and the kubelet's log show the cause. The drain continues when the Pod is gone.";

@@ -5,7 +5,7 @@ sections! {
     "" {
         NODE_SERVICE_DISABLED = "KHA4100",
             "The spec has no `nodes` section, so the cluster admits no nodes.",
-            "[Add `spec.nodes`](nodes.md), or use `--role worker` for a node that joins with kubeadm.";
+            "[Add `spec.nodes`](getting-started/nodes.md), or use `--role worker` for a node that joins with kubeadm.";
         NODE_SERVICE_UNKNOWN_NODE = "KHA4101",
             "The cluster has no node with this name and key. The node was removed, or the cluster was restored from a backup that \
              is older than the node.",

@@ -16,7 +16,7 @@ sections! {
             "Follow the advice in the message, and see `journalctl -u khanode` on the host.";
         NODE_STATUS_CERTIFICATE = "KHA4504",
             "A node's certificate expires within 30 days, or has expired. The node agent should have renewed it.",
-            "Check the host's clock, and see `journalctl -u khanode` there. If a CA expires, [rotate it](certificates.md).";
+            "Check the host's clock, and see `journalctl -u khanode` there. If a CA expires, [rotate it](operating/certificates.md).";
         NODE_STATUS_AGENT_TOO_OLD = "KHA4505",
             "A node agent is more than one release behind the leader.",
             "Upgrade the khactl package on that host.";

@@ -2,7 +2,7 @@
 
 sections! {
     "KHA4820 to KHA4839: node pools",
-    "See [Node pools](pools.md)." {
+    "See [Node pools](operating/pools.md)." {
         POOL_UNKNOWN = "KHA4820",
             "A command or a token names a pool that `spec.nodes.pools` does not have.",
             "Use a pool from `khactl config show`, or add it with `khactl config apply`.";

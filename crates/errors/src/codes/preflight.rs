@@ -148,19 +148,19 @@ sections! {
             "None if it serves another purpose.";
         KUBELET_WITHOUT_NODE_IP = "KHA1145",
             "Warning: a kubelet is running without an explicit address. On the VIP holder, it may register its node with the VIP.",
-            "[Set `--node-ip`](external.md#the-kubelets-on-these-hosts) to the host's own address.";
+            "[Set `--node-ip`](getting-started/external.md#the-kubelets-on-these-hosts) to the host's own address.";
         VIP_NOT_ANNOUNCED = "KHA1146",
             "Warning: the VIP is routed, but this host has no BGP session and the spec has no `vip.onAcquire`.",
-            "[Check the routing daemon](routed.md#troubleshooting). Ignore this if another protocol announces the VIP.";
+            "[Check the routing daemon](operating/routed.md#troubleshooting). Ignore this if another protocol announces the VIP.";
         WITNESS_TOO_FAR = "KHA1147",
             "Warning: the round trip to a witness is too long for the lease or for etcd's heartbeat.",
-            "Use [slower profiles](sites.md#distance), or a nearer witness.";
+            "Use [slower profiles](operating/sites.md#distance), or a nearer witness.";
         WITNESS_DISTANCE_UNKNOWN = "KHA1148",
             "Information: the round trip to a witness was not measured.",
             "Allow ICMP echo between the hosts. Before a join, name them with `--peer`.";
         ROUTED_VIP_IN_SUBNET = "KHA1149",
             "Warning: a routed VIP is in one of this host's subnets, and the spec has no `vip.onAcquire`. Machines there bypass the routers.",
-            "Choose [a VIP outside the hosts' subnets](routed.md#setup), or use `vip.mode: layer2`.";
+            "Choose [a VIP outside the hosts' subnets](operating/routed.md#setup), or use `vip.mode: layer2`.";
         KERNEL_TOO_OLD = "KHA1150",
             "The kernel is older than Linux 5.11, so processes cannot be supervised safely.",
             "Upgrade the kernel.";
@@ -192,15 +192,15 @@ sections! {
             "The bundle cannot be executed: its file system is mounted `noexec`, or `etcd --version` fails.",
             "Remount the file system with `exec`, move the bundle, or allow its binaries in the host's security policy.";
         ETCD_KNOWN_BUGS = "KHA1171",
-            "Warning: the bundle's etcd is older than 3.5.33, 3.6.14 or 3.7.1, and has [known bugs](bundles.md#etcd-versions).",
+            "Warning: the bundle's etcd is older than 3.5.33, 3.6.14 or 3.7.1, and has [known bugs](getting-started/bundles.md#etcd-versions).",
             "Recreate the bundle with the newest etcd patch release.";
         ETCD_LACKS_WATCH_PROGRESS = "KHA1172",
             "Warning: the bundle's etcd is older than 3.4.31 or 3.5.13, so API servers cannot serve consistent reads from their \
              cache.",
             "Recreate the bundle with the newest etcd patch release.";
         KUBERNETES_END_OF_LIFE = "KHA1173",
-            "Warning or advisory: the Kubernetes version is past its [end of life](bundles.md#which-versions), or within 60 days of it.",
-            "Create new clusters with `--kubernetes stable`, and [upgrade](upgrades.md) existing ones.";
+            "Warning or advisory: the Kubernetes version is past its [end of life](getting-started/bundles.md#which-versions), or within 60 days of it.",
+            "Create new clusters with `--kubernetes stable`, and [upgrade](operating/upgrades.md) existing ones.";
         KUBERNETES_UNTESTED = "KHA1174",
             "Info: khactl has not been tested with this Kubernetes minor version. It is a warning if khactl does not know the version.",
             "Try the version on a test cluster first.";
@@ -253,7 +253,7 @@ sections! {
             "Recreate or download the bundle again, and investigate who modified it.";
         BUNDLE_WRONG_ARCHITECTURE = "KHA1211",
             "The bundle, or a binary in it, is for another architecture.",
-            "Recreate it with the hosts' `--arch`.";
+            "Recreate it with the hosts' `--arch`. A node of another architecture needs a [pool](operating/pools.md).";
         BUNDLE_DIGEST_MISMATCH = "KHA1212",
             "The bundle does not match the given digest.",
             "Check the file and the digest, which `khactl bundle create` prints.";

@@ -62,7 +62,7 @@ sections! {
             "Use a free address. If other software such as keepalived left it behind, remove it from the interface.";
         VIP_OUTSIDE_NETWORK = "KHA1021",
             "The VIP is not in any network of the interface.",
-            "Use an address in the hosts' network, specify the correct interface, or use [a routed VIP](routed.md).";
+            "Use an address in the hosts' network, specify the correct interface, or use [a routed VIP](operating/routed.md).";
         INTERFACE_NOT_FOUND = "KHA1022",
             "The interface does not exist on this host.",
             "Use one of the listed interfaces, or `auto`.";

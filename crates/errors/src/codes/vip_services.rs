@@ -2,7 +2,7 @@
 
 sections! {
     "KHA47xx: Services at the VIP",
-    "`khactl status` reports these. A Service that gets no port has an [Event](services.md#troubleshooting) instead." {
+    "`khactl status` reports these. A Service that gets no port has an [Event](operating/services.md#troubleshooting) instead." {
         SERVICE_PORT_DEGRADED = "KHA4700",
             "A host cannot listen on a Service's port at the VIP, or the port has reached its connection limit. The API is not affected.",
             "Stop the process that uses the port, or bind it to the host's own address. At the limit, list fewer ports in \
@@ -21,6 +21,6 @@ sections! {
         SERVICE_CLAIMS_VIP = "KHA4704",
             "A Service has the VIP in `externalIPs`, or another controller wrote it into the Service's status. kube-proxy then takes over \
              the Service's ports at the VIP. In IPVS mode, it cuts the nodes off from the API.",
-            "Remove the VIP from the Service and from other load balancers' address pools, and use [`vip.servicePorts`](services.md).";
+            "Remove the VIP from the Service and from other load balancers' address pools, and use [`vip.servicePorts`](operating/services.md).";
     }
 }

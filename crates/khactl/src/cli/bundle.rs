@@ -72,7 +72,7 @@ pub struct BundleImportArgs {
     /// Reject the bundle unless it has this digest
     #[arg(long, value_name = "SHA256")]
     pub digest: Option<String>,
-    /// The name of the bundle's directory [default: the Kubernetes version, or nodes-VERSION]
+    /// The name of the bundle's directory [default: the Kubernetes version, nodes-VERSION, or nodes-VERSION-ARCH]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
     /// The directory that contains the bundles

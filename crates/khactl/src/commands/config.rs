@@ -88,7 +88,9 @@ pub(super) async fn run(
 }
 
 fn init(args: &ConfigInitArgs, output: Output) -> Result<(), Failure> {
-    let yaml = new_spec::generate(&args.vip, &args.spec, None)?.yaml;
+    let mut spec = new_spec::generate(&args.vip, &args.spec, None)?;
+    spec.add_shell_proxy(None);
+    let yaml = spec.yaml;
     match output.format {
         Format::Table | Format::Yaml => bytes(yaml.as_bytes()),
         Format::Json => output.show(&json!({"spec": yaml}), String::new),

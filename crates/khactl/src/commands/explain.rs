@@ -23,7 +23,7 @@ pub(super) fn run(given: &str, output: Output) -> Result<(), Failure> {
     )
 }
 
-/// Rewrites each link, such as `[text](backup.md)`, as `text (docs/backup.md)`.
+/// Rewrites each link, such as `[text](operating/backup.md)`, as `text (docs/operating/backup.md)`.
 fn plain_links(markdown: &str) -> String {
     let link = markdown
         .split_once("](")

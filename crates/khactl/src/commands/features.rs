@@ -24,7 +24,11 @@ const AUTOMATIC_ACTIONS: [(u32, &str); 2] = [
     (
         3,
         "From feature level 3, khactl moves the VIP, the leaderships and traffic away from impaired hosts. To only report such \
-         hosts, set `spec.failover.impairedHosts: report` with `khactl config apply` after the level is raised.",
+         hosts, set `spec.failover.impairedHosts: report` with `khactl config apply` after the level is raised. It also takes \
+         the Pods of a lost node out of their Services, resets connections to them, and keeps new Pods off a node whose pod \
+         network is down. To only report such nodes, set `spec.failover.lostNodes: report`. A node that boots \
+         asks the leader whether it is fenced before it starts its kubelet. A node rebuilds containerd's damaged \
+         state, which restarts its Pods and deletes its images. To only report the damage, set `spec.repair.automatic: false`.",
     ),
 ];
 
@@ -130,7 +134,9 @@ mod tests {
                 text.contains("`spec.failover.impairedHosts: report`"),
                 "{text}"
             );
-            assert!(!text.contains("spec.repair"), "{text}");
+            assert!(text.contains("`spec.failover.lostNodes: report`"), "{text}");
+            assert!(text.contains("`spec.repair.automatic: false`"), "{text}");
+            assert!(!text.contains("defragments"), "{text}");
         }
         assert_eq!(text(0, 3, true).lines().count(), 3);
         assert_eq!(text(1, 2, false), "raised the feature level from 1 to 2");

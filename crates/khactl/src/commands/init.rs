@@ -53,6 +53,7 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
     } else {
         let mut spec = new_spec::generate(&args.vip, &args.spec, args.from.as_deref())?;
         let active = active_spec(agent).await?;
+        spec.add_shell_proxy(active.as_deref());
         if let Some(active) = &active {
             spec.keep_defaults_of(active);
         }

@@ -17,6 +17,7 @@ mod join;
 mod journal;
 mod keys;
 mod kubeconfig;
+mod kubectl;
 mod lab;
 mod leave;
 mod logs;
@@ -26,7 +27,9 @@ mod manual;
 mod network;
 mod new_file;
 mod new_spec;
+mod node_fence;
 mod node_list;
+mod node_move;
 mod operation;
 mod preflight;
 mod reboot;
@@ -82,6 +85,15 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Manifests(command) => block_on(manifests::run(&agent()?, command, output)),
         Command::Status(args) => block_on(status::run(&agent()?, args, output)),
         Command::Network => block_on(network::run(&agent()?, output)),
+        Command::Node(crate::cli::NodeCommand::Move(args)) => {
+            block_on(node_move::run(&agent()?, args, output))
+        }
+        Command::Node(crate::cli::NodeCommand::Fence(args)) => {
+            block_on(node_fence::run(&agent()?, args, output))
+        }
+        Command::Node(crate::cli::NodeCommand::CheckFencing(args)) => {
+            block_on(node_fence::check(&agent()?, args, output))
+        }
         Command::Node(crate::cli::NodeCommand::List) => block_on(node_list::run(&agent()?, output)),
         Command::Vip(command) => block_on(transfer::vip(&agent()?, command, output)),
         Command::Leader(command) => block_on(transfer::leader(&agent()?, command, output)),
@@ -91,6 +103,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Encryption(command) => block_on(keys::encryption(&agent()?, command, output)),
         Command::Bundle(command) => bundle::run(command, output),
         Command::Kubeconfig(args) => block_on(kubeconfig::run(&agent()?, args, output)),
+        Command::Kubectl(args) => kubectl::run(cli, args),
         Command::Logs(args) => block_on(logs::run(&agent()?, args)),
         Command::Events(args) => block_on(events::run(&agent()?, args, output)),
         Command::Dashboard(args) => block_on(dashboard::run(agent()?, args, output)),

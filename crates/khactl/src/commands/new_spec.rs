@@ -1,6 +1,7 @@
 //! The recommended spec that `khactl config init` prints and `khactl init --vip` sends.
 
 mod nodes;
+mod proxy;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -30,9 +31,22 @@ pub(super) struct NewSpec {
 impl NewSpec {
     /// Drops the defaults that the `active` spec was generated without, so that `init` resumes what an earlier release began.
     pub(super) fn keep_defaults_of(&mut self, active: &str) {
-        let nodes = ClusterSpec::parse_stored(active).map(|active| active.nodes.clone());
-        if nodes.is_ok_and(|nodes| nodes.is_some_and(|nodes| nodes.protect_hosts.is_none())) {
+        let Ok(active) = ClusterSpec::parse_stored(active) else {
+            return;
+        };
+        let Some(section) = &active.nodes else { return };
+        let arguments = &active.control_plane.controller_manager.extra_args;
+        if !arguments.contains_key("kube-api-qps") {
+            self.yaml = self.yaml.replace(nodes::REQUEST_LIMIT, "");
+        }
+        if section.containerd.is_none() {
+            self.yaml = self.yaml.replace(nodes::STANDARD_PATHS, "");
+        }
+        if section.protect_hosts.is_none() {
             self.yaml = self.yaml.replace(nodes::PROTECTION, "");
+        }
+        if active.addons.metrics_server.is_none() {
+            self.yaml = self.yaml.replace(nodes::METRICS_SERVER, "");
         }
     }
 }
@@ -261,6 +275,16 @@ fn render(
     let [name, kubernetes, bundle] = [name, kubernetes, bundle].map(quoted);
     let addresses: Vec<_> = addresses.iter().map(String::as_str).map(quoted).collect();
     let addresses = addresses.join(", ");
+    let metrics_server = if nodes.is_empty() {
+        ""
+    } else {
+        nodes::METRICS_SERVER
+    };
+    let request_limit = if nodes.is_empty() {
+        ""
+    } else {
+        nodes::REQUEST_LIMIT
+    };
     let mode = if routed {
         "# The API's virtual IP address, at most one per IP family. The holder's routing daemon announces it.
     mode: routed"
@@ -286,11 +310,11 @@ spec:
     #   khactl bundle import bundle.tar.gz
     # Joining hosts fetch them to the same path.
     bundle: {bundle}
-{nodes}  # Cluster DNS and Service routing. Remove kubeProxy if your network plug-in replaces it.
+{request_limit}{nodes}  # Cluster DNS and Service routing. Remove kubeProxy if your network plug-in replaces it.
   addons:
     coredns: {{}}
     kubeProxy: {{}}
-  # Encrypt Secrets in etcd, keep an audit log, turn profiling off, give the controllers serving
+{metrics_server}  # Encrypt Secrets in etcd, keep an audit log, turn profiling off, give the controllers serving
   # certificates, and sign service account tokens with RSA.
 {RECOMMENDED_SECURITY}  # Backups need a key and a target. Run `khactl backup keygen --out backup.key`, store that file
   # outside the cluster, and enter the recipient that the command prints.

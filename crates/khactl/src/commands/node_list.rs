@@ -10,6 +10,8 @@ use crate::output::{Output, table};
 use crate::refusal::{failure, parse};
 
 const CONTEXT: &str = "list the nodes";
+/// It follows the role, and appears only if a node is in a pool.
+const POOL_COLUMN: usize = 3;
 
 pub(super) async fn run(agent: &Agent, output: Output) -> Result<(), Failure> {
     let call = |host: Agent| async move {
@@ -50,7 +52,7 @@ pub(super) fn summary(nodes: &NodesSummary) -> String {
 }
 
 fn rows(nodes: &[NodeStatus]) -> String {
-    let header = [
+    let mut header = vec![
         "NODE",
         "ADDRESS",
         "ROLE",
@@ -61,7 +63,19 @@ fn rows(nodes: &[NodeStatus]) -> String {
         "POD-RANGES",
         "NOTES",
     ];
-    table(&header, nodes.iter().map(row))
+    let mut rows: Vec<_> = nodes.iter().map(row).collect();
+    if nodes.iter().any(|node| !node.pool.is_empty()) {
+        header.insert(POOL_COLUMN, "POOL");
+        for (cells, node) in rows.iter_mut().zip(nodes) {
+            let pool = if node.pool.is_empty() {
+                "-"
+            } else {
+                node.pool.as_str()
+            };
+            cells.insert(POOL_COLUMN, pool.to_owned());
+        }
+    }
+    table(&header, rows)
 }
 
 fn row(node: &NodeStatus) -> Vec<String> {

@@ -119,7 +119,11 @@ impl Wait {
             codes::COMMAND_TIMED_OUT
         };
         let reason = self.reason.as_ref().map(|reason| format!(": {reason}"));
-        let cause = format!("not ready after {}{}", timespan::show(timeout), reason.unwrap_or_default());
+        let cause = format!(
+            "not ready after {}{}",
+            timespan::show(timeout),
+            reason.unwrap_or_default()
+        );
         let advice = format!(
             "the operation is still running; see `khactl status`, or rerun the same {operation} command to follow it"
         );

@@ -3,7 +3,7 @@
 use khactl_model::spec::ClusterSpec;
 use serde_json::Value;
 
-use super::{COREDNS, KUBE_PROXY, addon_objects, image_of};
+use super::{COREDNS, KUBE_PROXY, METRICS_SERVER, addon_objects, image_of};
 
 /// What kube-proxy uses on Linux when its configuration names no mode. Kubernetes is going to change that default.
 const PROXY_MODE: &str = "iptables";
@@ -16,10 +16,15 @@ pub fn changes_image(name: &str, spec: &ClusterSpec, stored: &[Value]) -> bool {
 
 /// Pins the add-on to the image of its stored set. Its other settings still follow the spec.
 pub fn keep_image(name: &str, spec: &mut ClusterSpec, stored: &[Value]) {
-    match (name, &mut spec.addons.coredns, &mut spec.addons.kube_proxy) {
-        (COREDNS, Some(addon), _) => addon.image = image_of(stored),
-        (KUBE_PROXY, _, Some(addon)) => addon.image = image_of(stored),
-        _ => {}
+    let addons = &mut spec.addons;
+    let image = match name {
+        COREDNS => addons.coredns.as_mut().map(|addon| &mut addon.image),
+        KUBE_PROXY => addons.kube_proxy.as_mut().map(|addon| &mut addon.image),
+        METRICS_SERVER => addons.metrics_server.as_mut().map(|addon| &mut addon.image),
+        _ => None,
+    };
+    if let Some(image) = image {
+        *image = image_of(stored);
     }
 }
 
@@ -67,10 +72,10 @@ mod tests {
 
     #[test]
     fn a_kept_image_holds_back_no_other_setting() {
-        let both = "addons: {coredns: {}, kubeProxy: {}}";
-        let changed = "addons: {coredns: {replicas: 3}, kubeProxy: {config: {mode: nftables}}}";
-        for name in [COREDNS, KUBE_PROXY] {
-            let stored = store(name, &spec("v1.32.1", "", both));
+        let both = "addons: {coredns: {}, kubeProxy: {}, metricsServer: {}}";
+        let changed = "addons: {coredns: {replicas: 3}, kubeProxy: {config: {mode: nftables}}, metricsServer: {replicas: 1}}";
+        for name in [COREDNS, KUBE_PROXY, METRICS_SERVER] {
+            let stored = store(name, &spec("v1.30.1", "", both));
             let mut next = spec("v1.34.3", "", changed);
             assert!(changes_image(name, &next, &stored), "{name}");
             assert!(!changes_image(name, &next, &[]));
@@ -78,7 +83,7 @@ mod tests {
             keep_image(name, &mut next, &stored);
             assert_eq!(
                 store(name, &next),
-                store(name, &spec("v1.32.1", "", changed))
+                store(name, &spec("v1.30.1", "", changed))
             );
         }
     }

@@ -41,7 +41,7 @@ pub fn hosts_without_node<'a>(
         .filter(|host| host.role == Role::ControlPlane && host.removal.is_none() && !is_node(host))
         .map(|host| {
             let text = "it is not a Ready node, so its API server may not reach webhooks and aggregated APIs in Pods";
-            let advice = "join it as a tainted node, as docs/workers.md describes; if it is one, check its kubelet";
+            let advice = "join it as a tainted node, as docs/getting-started/workers.md describes; if it is one, check its kubelet";
             problem(codes::HOST_NOT_A_NODE, &host.name, text.to_owned(), advice.to_owned())
         })
         .collect()

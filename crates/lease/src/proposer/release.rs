@@ -1,4 +1,4 @@
-//! Releases the lease, by these rules of docs/lease.md: on expiry (P7), after an abandoned round (P8), and in a handover (P9).
+//! Releases the lease, by these rules of docs/internals/lease.md: on expiry (P7), after an abandoned round (P8), and in a handover (P9).
 
 use super::{PROPOSES_MAX, Phase, Proposer, Round, Step};
 use crate::{Ballot, Message, Timing};

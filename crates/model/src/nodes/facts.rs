@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{NodeConfig, NodeReport};
+use super::{NodeConfigs, NodeReport, Reach};
 use crate::spec::AddressPrefix;
 
 /// A node that has not called for this long is silent: it has missed two calls.
@@ -17,8 +17,12 @@ pub struct NodeFacts {
     pub reports: BTreeMap<String, (NodeReport, u64)>,
     /// All Node objects, including those that khactl does not run; `None` while they are unknown.
     pub objects: Option<BTreeMap<String, NodeObject>>,
-    /// What the spec asks for; `None` without `spec.nodes`, or while the leader lacks the bundle.
-    pub config: Option<NodeConfig>,
+    /// What the spec asks for.
+    pub configs: NodeConfigs,
+    /// The nodes with a kubelet, members included. A missing node is [`Reach::Unknown`].
+    pub reach: BTreeMap<String, Reach>,
+    /// So many nodes seem lost that the measurement is suspect, and nothing automatic may act on it.
+    pub mass_loss: bool,
 }
 
 impl NodeFacts {
@@ -28,7 +32,9 @@ impl NodeFacts {
             since_ms: 0,
             reports: BTreeMap::new(),
             objects: None,
-            config: None,
+            configs: NodeConfigs::NONE,
+            reach: BTreeMap::new(),
+            mass_loss: false,
         };
         &NONE
     }
@@ -46,6 +52,10 @@ impl NodeFacts {
                 .get(name)
                 .map_or(self.since_ms, |(_, at_ms)| *at_ms),
         )
+    }
+
+    pub fn reach(&self, name: &str) -> Reach {
+        self.reach.get(name).copied().unwrap_or_default()
     }
 
     pub fn object(&self, name: &str) -> Option<&NodeObject> {

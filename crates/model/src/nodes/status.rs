@@ -23,6 +23,8 @@ pub struct NodeStatus {
     pub address: String,
     /// `node` or `control-plane`.
     pub role: String,
+    /// Empty if it is in none.
+    pub pool: String,
     /// `ready`, `not-ready`, `joining`, `silent`, `draining`, `updating`, `rebooting`, `maintenance` or `removing`; `unknown` while
     /// a new leader lacks its report or its Node.
     pub state: String,

@@ -36,14 +36,32 @@ pub struct Desired {
     pub taints: Vec<String>,
     /// These need no restart, so they apply at once.
     pub registry_mirrors: BTreeMap<String, String>,
+    /// `None`: the node keeps the settings that it has. They hold secrets, so only the leader's answer to an admitted node has them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pulls: Option<Box<super::Pulls>>,
     /// `None`: the cluster does not use the built-in network.
     pub network: Option<NetworkConfig>,
     /// The host reboots if this is its current boot id, so a repeated request is harmless.
     pub reboot_from: Option<String>,
-    /// The node is being removed, and stops its kubelet and containers until it is reset.
+    /// `None`: a boot needs no consent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gate: Option<Gate>,
+    /// The node is fenced or being removed, and stops its kubelet and containers.
     pub stop: bool,
     /// Changes when etcd is restored in place, which restarts the kubelet.
     pub last_restore: Option<u64>,
+    /// `spec.repair.automatic`, from feature level 3: khanode may rebuild containerd's state by itself.
+    pub automatic_repair: bool,
+}
+
+/// Keeps a fenced node that boots from starting Pods that have moved.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Gate {
+    /// The boot that may start its kubelet.
+    pub boot_id: String,
+    /// Any other boot waits for the leader, however long that takes.
+    pub needs_leader: bool,
 }
 
 /// How a node finds and recognizes its cluster.
@@ -65,7 +83,7 @@ pub struct Trust {
     pub renew_before_ms: i64,
 }
 
-/// The settings that a node changes only in its turn. They are the same for all nodes.
+/// The settings that a node changes only in its turn. They are the same for all nodes of a pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeConfig {
@@ -82,6 +100,19 @@ pub struct NodeConfig {
     /// `spec.nodes.protectHosts`. It is omitted while false, so that the ids of earlier releases stay the same.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub protect_host: bool,
+    /// `spec.nodes.kubelet.extraArgs`, each as `--NAME=VALUE`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kubelet_args: Vec<String>,
+    /// `spec.nodes.containerd`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub containerd: Option<crate::spec::ContainerdSpec>,
+}
+
+impl NodeConfig {
+    /// `spec.nodes.containerd.standardPaths`
+    pub fn standard_paths(&self) -> Option<bool> {
+        self.containerd.as_ref()?.standard_paths
+    }
 }
 
 /// One host's part of the built-in network.
@@ -97,6 +128,9 @@ pub struct NetworkConfig {
     /// `spec.nodes.mtu`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
+    /// The lost nodes to whose Pods the open connections are reset.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<Peer>,
 }
 
 /// A host of the built-in network.
@@ -141,6 +175,8 @@ pub struct NodeReport {
     pub reboot_required: bool,
     /// khanode has a reboot command.
     pub can_reboot: bool,
+    /// khanode knows [`Desired::pulls`].
+    pub applies_pulls: bool,
     /// The [`NodeConfig::id`] that containerd and the kubelet were started with; empty before the first.
     pub config_id: String,
     /// The newest [`NodeConfig::id`] whose bundle is on the node.
@@ -157,9 +193,16 @@ pub struct NodeReport {
     pub keys_revision: u64,
     /// When its first certificate expires, in milliseconds since the Unix epoch.
     pub certificates_expire_at_ms: Option<i64>,
+    /// It has stored a [`Gate`], so its next boot will ask for consent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub gated: bool,
+    /// This boot has not started a kubelet, and waits for consent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_consent: bool,
     /// It has obeyed [`Desired::stop`].
     pub stopped: bool,
     pub problems: Vec<Problem>,
+    pub advisories: Vec<Problem>,
     /// At most [`super::PATHS_MAX`] paths of the built-in network, by address.
     pub paths: Vec<PeerPath>,
 }

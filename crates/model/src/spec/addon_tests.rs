@@ -175,6 +175,47 @@ fn a_kubeadm_configuration_gets_one_error_with_the_released_codes() {
 }
 
 #[test]
+fn an_invisible_character_in_free_text_is_refused_in_new_sections_and_a_warning_in_released_ones() {
+    let with_nodes = |fields: &str| text(&format!("{{}}\n  nodes: {{bundle: /n, {fields}}}"));
+    for fields in [
+        "registries: {r.test: {username: ci\u{a0}, passwordFile: /p}}",
+        "registries: {r.test: {caFile: /ca.crt\u{a0}}}",
+        "pools: {\u{a0}a:\n    {maxUnavailable: 2}}",
+        "fencing: {command: [/bin/off, now\u{a0}]}",
+        "pools: {a: {kubelet: {extraArgs: {v: 2\u{a0}}}}}",
+    ] {
+        let problem = only_error(&with_nodes(fields));
+        assert!(problem.message.contains("line 8 has a no-break space"));
+    }
+    let pasted = text("{}").replace("bundle: /b", "bundle: /b\u{200b}");
+    let [warning] = &warnings(&pasted)[..] else {
+        panic!("{pasted}");
+    };
+    assert_eq!(warning.path, "spec.controlPlane.bundle");
+    assert!(warning.message.contains("U+200B"), "{warning}");
+    let corefile = "{coredns: {corefile: \"# a\u{a0}b\\n. {}\"}}";
+    assert_eq!(warnings(&text(corefile)), []);
+
+    let broken = text("{}").replace("kind: ", "kind:\u{a0}");
+    let shown = ClusterSpec::read_fields(&broken).unwrap_err().to_string();
+    assert!(shown.contains("no-break space"), "{shown}");
+}
+
+#[test]
+fn a_restore_keeps_the_backups_metrics_server_unless_its_file_has_one() {
+    let spec = |addons: &str| {
+        ClusterSpec::parse(&text(&format!("{addons}\n  nodes: {{bundle: /n}}"))).unwrap()
+    };
+    let backup = spec("{metricsServer: {replicas: 3}}");
+    let replicas = |file: &str| {
+        let restored = spec(file).with_metrics_server_of(&backup);
+        restored.addons.metrics_server.as_ref().unwrap().replicas
+    };
+    assert_eq!(replicas("{}"), 3);
+    assert_eq!(replicas("{metricsServer: {}}"), 2);
+}
+
+#[test]
 fn an_invisible_character_is_named_where_it_causes_an_error() {
     let clean = text("{} # a\u{a0}comment");
     assert_eq!(warnings(&clean), []);

@@ -32,6 +32,9 @@ pub struct AddonsSpec {
     /// The Service proxy on every node. It is installed if this section is present.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kube_proxy: Option<KubeProxySpec>,
+    /// The metrics API for `kubectl top` and autoscaling. It is installed if this section is present. Requires feature level 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metrics_server: Option<MetricsServerSpec>,
     /// Settings for the kubelets that join with a worker token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubelet: Option<KubeletSpec>,
@@ -92,6 +95,32 @@ pub struct KubeProxySpec {
     pub node_selector: BTreeMap<String, String>,
 }
 
+/// `spec.addons.metricsServer`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
+pub struct MetricsServerSpec {
+    /// Set to false to remove the add-on.
+    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
+    pub enabled: bool,
+    /// The complete image name, instead of the version that matches the Kubernetes minor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(example = &"registry.k8s.io/metrics-server/metrics-server:v0.8.1"))]
+    pub image: Option<String>,
+    /// The number of Pods. Each one reads every kubelet.
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 10), extend("default" = 2)))]
+    pub replicas: u8,
+    /// The container's requests and limits, instead of requests for `50m` CPU and `70Mi` memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
+    /// The Pods' tolerations, instead of those for `CriticalAddonsOnly` and the control-plane taint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tolerations: Option<Vec<Toleration>>,
+    /// Labels that a node must have, in addition to `kubernetes.io/os: linux`.
+    #[serde(rename = "nodeSelector", skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_selector: BTreeMap<String, String>,
+}
+
 /// `spec.addons.kubelet`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -120,6 +149,7 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> AddonsSpec {
         "takeOver",
         "coredns",
         "kubeProxy",
+        "metricsServer",
         "kubelet",
     ];
     let addons = r.section(spec, "addons", &known);
@@ -167,11 +197,34 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> AddonsSpec {
         take_over: r.value(&addons, "takeOver", false, scalars::flag),
         coredns: addons.names("coredns").then_some(coredns),
         kube_proxy: addons.names("kubeProxy").then_some(kube_proxy),
+        metrics_server: metrics_server(r, &addons),
         kubelet: (!config.is_empty()).then_some(KubeletSpec { config }),
     }
 }
 
-fn config(r: &mut Reader, section: &Fields<'_>) -> Map<String, Value> {
+fn metrics_server(r: &mut Reader, addons: &Fields<'_>) -> Option<MetricsServerSpec> {
+    let known = [
+        "enabled",
+        "image",
+        "replicas",
+        "resources",
+        "tolerations",
+        "nodeSelector",
+    ];
+    let section = r.section(addons, "metricsServer", &known);
+    let replicas = scalars::number("a replica count", 1_u8..=10);
+    let addon = MetricsServerSpec {
+        enabled: r.value(&section, "enabled", true, scalars::flag),
+        image: r.optional(&section, "image", image),
+        replicas: r.value(&section, "replicas", 2, replicas),
+        resources: pod_settings::resources(r, &section),
+        tolerations: pod_settings::tolerations(r, &section),
+        node_selector: pod_settings::node_selector(r, &section),
+    };
+    addons.names("metricsServer").then_some(addon)
+}
+
+pub(super) fn config(r: &mut Reader, section: &Fields<'_>) -> Map<String, Value> {
     let config = r.mapping(section, "config");
     for name in ["apiVersion", "kind"] {
         if config.get(name).is_some_and(|value| !value.is_string()) {

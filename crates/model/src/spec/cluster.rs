@@ -104,6 +104,11 @@ pub struct VipSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "schema", schemars(length(max = super::vip_track::ADDRESSES_MAX), extend("items" = super::schema::strings(&["10.77.0.1"]))))]
     pub track: Vec<IpAddr>,
+    /// Up to 16 TCP ports at the VIP that Services of type `LoadBalancer` can get. The ports of khactl and Kubernetes, including the
+    /// node port range, are refused. Requires feature level 3.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(length(max = super::service_ports::PORTS_MAX), extend("items" = {"type": "integer", "minimum": 1, "maximum": 65535, "examples": [443]})))]
+    pub service_ports: Vec<u16>,
 }
 
 impl VipSpec {
@@ -190,7 +195,7 @@ impl Profile {
         }
     }
 
-    /// The lease time in milliseconds (docs/lease.md, T).
+    /// The lease time in milliseconds (docs/internals/lease.md, T).
     pub const fn lease_ms(self) -> u32 {
         match self {
             Self::Fast => 60,

@@ -17,33 +17,41 @@ mod cidrs;
 mod cluster;
 mod component_config;
 mod component_fields;
+mod containerd;
 mod endpoint;
 mod etcd_profile;
 mod extra_args;
 mod failover;
+mod fencing;
 mod fields;
 mod files;
 mod host_check;
+mod kubelet_args;
 mod leader_election;
 mod limits;
 mod mapping;
 mod monitoring;
+mod node_files;
 mod nodes;
 mod on_acquire;
 mod own_arguments;
 mod pasted;
 mod pod_settings;
+mod pools;
 mod position;
 mod probe_reading;
 mod probes;
 mod problem;
+mod proxy;
 mod reading;
+mod registries;
 mod repair;
 mod scalars;
 mod schedule;
 #[cfg(feature = "schema")]
 mod schema;
 mod security;
+mod service_ports;
 mod serving;
 mod tree;
 mod units;
@@ -61,7 +69,9 @@ mod tests;
 #[cfg(test)]
 mod workload_tests;
 
-pub use addons::{AddonsSpec, CorednsSpec, IMAGE_REPOSITORY, KubeProxySpec, KubeletSpec};
+pub use addons::{
+    AddonsSpec, CorednsSpec, IMAGE_REPOSITORY, KubeProxySpec, KubeletSpec, MetricsServerSpec,
+};
 pub use address_prefix::{AddressPrefix, KnownNetworks, NotAnAddressPrefix};
 pub use authentication::{AuthenticationSpec, OidcIssuer};
 pub use backup::{BackupSpec, DirectorySpec, RetentionSpec, S3Spec, TargetSpec};
@@ -71,21 +81,28 @@ pub use cluster::{
     ControlPlaneSpec, ExternalSpec, HealthSpec, Interface, KIND, KubernetesVersion, Mode,
     NetworkSpec, Profile, RaftSpec, VipMode, VipSpec,
 };
+pub use containerd::{ContainerdSpec, RuntimeHandler};
 pub use endpoint::Endpoint;
 pub use etcd_profile::EtcdProfile;
 pub use extra_args::ExtraArgs;
-pub use failover::{FailoverSpec, ImpairedHosts};
+pub use failover::{FailoverSpec, ImpairedHosts, LostNodes};
+pub use fencing::FencingSpec;
 pub use files::{FILE_SECRET, FileSpec};
 pub use host_check::{HostFactsForSpec, InterfaceFacts, check_on_host, check_on_witness};
+pub use kubelet_args::NodeKubeletSpec;
 pub use leader_election::{LeaderElection, duration_text};
 pub use limits::BalancerLimits;
 pub use monitoring::{AlertsSpec, MetricsSpec};
+pub use node_files::{NODE_FILES_SECRET, NodeFile, NodeFileContents, NodeFileKind};
 pub use nodes::{ControlPlaneNodes, NodesSpec, PodNetwork, split_taint};
 pub use on_acquire::OnAcquire;
 pub use pod_settings::{Resources, Toleration};
+pub use pools::{POOL_LABEL, PoolKubeletSpec, PoolSpec};
 pub use position::Position;
 pub use probes::{Exec, HealthScheme, HttpGet, ProbeAction, ProbeSpec, Probes, TcpSocket};
 pub use problem::{Code, Problem, SpecProblems};
+pub use proxy::ProxySpec;
+pub use registries::{RegistrySpec, split_url};
 pub use repair::RepairSpec;
 pub use schedule::Schedule;
 #[cfg(feature = "schema")]

@@ -35,6 +35,20 @@ pub struct NodesSpec {
     /// drains and updates the nodes. Unset, it is off, and the status has an advisory. Requires feature level 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protect_hosts: Option<bool>,
+    /// Drop-ins, runtime handlers, chained CNI plug-ins and SELinux. A change drains and updates the nodes. Requires feature level 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub containerd: Option<super::ContainerdSpec>,
+    /// Flags for the kubelets; `addons.kubelet.config` has their configuration. A change drains and updates the nodes. Requires feature
+    /// level 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubelet: Option<super::NodeKubeletSpec>,
+    /// Up to 64 groups of nodes with settings of their own, by name. A pool has the optional fields `bundle`, `maxUnavailable`, `labels`,
+    /// `taints`, `kubelet.config`, `kubelet.extraArgs` and `containerd`. Requires feature level 3.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pools: BTreeMap<String, super::PoolSpec>,
+    /// Powers off a node that has been lost for 15 s, so that its Pods can start elsewhere. Requires feature level 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fencing: Option<super::FencingSpec>,
     /// Labels of every node that khactl runs.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -46,6 +60,16 @@ pub struct NodesSpec {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["https://mirror.example.org"]))))]
     pub registry_mirrors: BTreeMap<String, String>,
+    /// For a registry's `HOST` or `HOST:PORT`, its mirrors, certificates and login. `init` and `config apply` read the files on the
+    /// member that runs them. A change drains no node. Requires feature level 3.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub registries: BTreeMap<String, super::RegistrySpec>,
+    /// The proxy for image pulls. Without it, khanode's environment applies. A change drains no node. Requires feature level 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<Box<super::ProxySpec>>,
+    /// khactl sets this field. It changes with the content of the files that `registries` and `proxy` name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files_id: Option<String>,
 }
 
 impl NodesSpec {
@@ -109,9 +133,16 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
         "mtu",
         "maxUnavailable",
         "protectHosts",
+        "fencing",
+        "containerd",
+        "kubelet",
+        "pools",
         "labels",
         "taints",
         "registryMirrors",
+        "registries",
+        "proxy",
+        "filesId",
     ];
     let nodes = r.section(spec, "nodes", &known);
     let advice = "Write the directory that `khactl bundle import` prints for a bundle from `khactl bundle create --nodes`.";
@@ -130,10 +161,17 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
         network,
         mtu: r.optional(&nodes, "mtu", |scalar| mtu(scalar, network)),
         max_unavailable: r.value(&nodes, "maxUnavailable", 1, count),
+        containerd: super::containerd::read(r, &nodes),
+        fencing: super::fencing::read(r, &nodes),
         protect_hosts: r.optional(&nodes, "protectHosts", scalars::flag),
+        kubelet: super::kubelet_args::read(r, &nodes),
+        pools: super::pools::read(r, &nodes),
         labels: r.map(&nodes, "labels", label_key, label_value),
         taints: r.list(&nodes, "taints", taint).unwrap_or_default(),
         registry_mirrors: r.map(&nodes, "registryMirrors", registry, mirror),
+        registries: super::registries::read(r, &nodes),
+        proxy: super::proxy::read(r, &nodes),
+        files_id: r.optional(&nodes, "filesId", scalars::text),
     })
 }
 
@@ -169,7 +207,7 @@ pub fn split_taint(text: &str) -> Option<(&str, &str, &str)> {
         .then_some((key, value, effect))
 }
 
-fn taint(scalar: Scalar<'_>) -> Result<String, Refusal> {
+pub(super) fn taint(scalar: Scalar<'_>) -> Result<String, Refusal> {
     let advice = "Write KEY:EFFECT or KEY=VALUE:EFFECT, with the effect NoSchedule, PreferNoSchedule or NoExecute.";
     let (key, value, _) =
         split_taint(scalar.text).ok_or_else(|| Refusal::malformed("is not a taint", advice))?;

@@ -2,7 +2,9 @@
 
 use super::Position;
 use super::cluster::API_VERSION;
+use super::fields::Reader;
 use super::problem::{Code, Problem};
+use super::tree::{Node, Tree, Value};
 
 /// kubeadm's fields, and where a spec has them.
 const KUBEADM_NAMES: [(&str, &str); 10] = [
@@ -16,6 +18,16 @@ const KUBEADM_NAMES: [(&str, &str); 10] = [
     ("serviceSubnet", "spec.network.serviceCidr"),
     ("dnsDomain", "spec.network.clusterDomain"),
     ("imageRepository", "spec.addons.imageRepository"),
+];
+
+/// The sections of `spec.nodes` in which an invisible character is an error. In the released ones it is a warning.
+const STRICT_SECTIONS: [&str; 6] = [
+    "containerd",
+    "fencing",
+    "kubelet",
+    "pools",
+    "proxy",
+    "registries",
 ];
 
 /// The path in a spec of one of kubeadm's fields.
@@ -69,8 +81,62 @@ pub(super) fn invisible(character: char) -> Option<&'static str> {
     }
 }
 
-/// Names the first invisible character in each problem's line. Such a character is no problem in itself: a file's content may have it.
-pub(super) fn name_invisible_characters(text: &str, problems: &mut [Problem]) {
+/// Reports the invisible characters that a field accepted as part of a path, a user name or an argument, and names those that caused
+/// another problem.
+pub(super) fn report_invisible_characters(text: &str, reader: &mut Reader) {
+    if !text.chars().any(|character| invisible(character).is_some()) {
+        return;
+    }
+    if reader.problems.is_empty()
+        && let Some(root) = Tree::read(text).root
+    {
+        report_in_values(&root, "", reader);
+    }
+    name_invisible_characters(text, &mut reader.problems);
+    name_invisible_characters(text, &mut reader.warnings);
+}
+
+/// A file's content and a text of several lines may have such characters on purpose.
+fn report_in_values(node: &Node, path: &str, reader: &mut Reader) {
+    match &node.value {
+        Value::Map(_) if path == ".spec.files" => {}
+        Value::Map(entries) => {
+            for (key, value) in entries {
+                if let Value::Scalar { text, .. } = &key.value {
+                    report_in_values(value, &format!("{path}.{}", text.escape_debug()), reader);
+                }
+            }
+        }
+        Value::List(items) => {
+            for (index, item) in items.iter().enumerate() {
+                report_in_values(item, &format!("{path}[{index}]"), reader);
+            }
+        }
+        Value::Scalar { text, .. } => {
+            if text.contains('\n') || text.chars().all(|character| invisible(character).is_none()) {
+                return;
+            }
+            let section = path
+                .strip_prefix(".spec.nodes.")
+                .and_then(|rest| rest.split('.').next());
+            let list = if section.is_some_and(|name| STRICT_SECTIONS.contains(&name)) {
+                &mut reader.problems
+            } else {
+                &mut reader.warnings
+            };
+            list.push(Problem {
+                position: node.position,
+                path: path.trim_start_matches('.').to_owned(),
+                message: "the value contains an invisible character".to_owned(),
+                code: Code::Malformed,
+                advice: "It often comes with copied text.".to_owned(),
+            });
+        }
+    }
+}
+
+/// Names the first invisible character in each problem's line.
+fn name_invisible_characters(text: &str, problems: &mut [Problem]) {
     let first_in = |content: &str| {
         (1_usize..)
             .zip(content.chars())
@@ -81,8 +147,10 @@ pub(super) fn name_invisible_characters(text: &str, problems: &mut [Problem]) {
         .collect();
     for problem in problems {
         let end = lines.partition_point(|(line, _)| *line <= problem.position.line);
-        // The parser notices a missing space after a colon only in the next line.
-        let count = if problem.code == Code::Syntax { 2 } else { 1 };
+        // The parser notices a missing space after a colon only in the next line. The position of a named section, such as a pool, is
+        // that of its first field.
+        let in_name = problem.path.chars().any(|c| invisible(c).is_some());
+        let count = 1 + usize::from(problem.code == Code::Syntax || in_name);
         let mut near = lines[..end].iter().rev().take(count);
         if let Some((line, (column, point, name))) =
             near.find_map(|&(line, found)| Some((line, found?)))

@@ -158,6 +158,7 @@ fn vip(r: &mut Reader, spec: &Fields<'_>) -> VipSpec {
         "failback",
         "onAcquire",
         "track",
+        "servicePorts",
     ];
     let vip = r.section(spec, "vip", &known);
     let modes = [("layer2", VipMode::Layer2), ("routed", VipMode::Routed)];
@@ -172,7 +173,7 @@ fn vip(r: &mut Reader, spec: &Fields<'_>) -> VipSpec {
         );
     }
     let profile = r.optional(&vip, "profile", scalars::profile);
-    // See docs/lease.md: the minimum T is what a busy host can sustain, and the maximum is T_MAX.
+    // See docs/internals/lease.md: the minimum T is what a busy host can sustain, and the maximum is T_MAX.
     let lease_ms = r.optional(
         &vip,
         "leaseMs",
@@ -191,6 +192,9 @@ fn vip(r: &mut Reader, spec: &Fields<'_>) -> VipSpec {
         failback: r.value(&vip, "failback", false, scalars::flag),
         on_acquire: super::on_acquire::read(r, &vip),
         track: super::vip_track::read(r, &vip),
+        service_ports: r
+            .list(&vip, "servicePorts", scalars::port)
+            .unwrap_or_default(),
     }
 }
 

@@ -13,7 +13,8 @@ const UNITS: [(&str, u32); 3] = [("h", 3_600), ("m", 60), ("s", 1)];
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(default))]
 pub struct RepairSpec {
-    /// Whether the leader rebuilds damaged hosts, defragments etcd and clears its alarms by itself.
+    /// Whether the leader rebuilds damaged hosts, defragments etcd and clears its alarms by itself. From feature level 3, also
+    /// whether a node rebuilds containerd's damaged state.
     pub automatic: bool,
     /// The least time between two automatic repairs of the same data on one host, from 1s to 24h.
     #[serde(rename = "minInterval", serialize_with = "with_unit")]

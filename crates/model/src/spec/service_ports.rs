@@ -48,7 +48,7 @@ pub(super) fn validate(spec: &ClusterSpec, r: &mut Reader) {
             PATH,
             Code::OutOfRange,
             format!("the list has {count} ports, and at most {PORTS_MAX} are allowed"),
-            "Put an ingress controller behind fewer ports, or use MetalLB: see docs/services.md.",
+            "Put an ingress controller behind fewer ports, or use MetalLB: see docs/operating/services.md.",
         );
     }
     let (reserved, node_ports) = (reserved(spec), node_ports(spec));

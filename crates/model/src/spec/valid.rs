@@ -14,6 +14,7 @@ use super::cluster::{
 use super::position::Positions;
 use super::problem::{Code, Problem, SpecProblems};
 use super::{AddonsSpec, Endpoint, FileSpec, component_config, pasted, reading, validation};
+use crate::nodes::Secret;
 
 /// A spec that passes all checks that need only the file. Created by [`ClusterSpec::parse`], or by [`ClusterSpec::parse_stored`] from
 /// a spec that was validated earlier.
@@ -22,6 +23,7 @@ pub struct ValidSpec {
     spec: ClusterSpec,
     pub(super) positions: Positions,
     warnings: Vec<Problem>,
+    new_node_files: Option<Secret>,
 }
 
 impl ClusterSpec {
@@ -44,8 +46,7 @@ impl ClusterSpec {
         {
             return Err(SpecProblems::new(vec![problem]));
         }
-        pasted::name_invisible_characters(text, &mut reader.problems);
-        pasted::name_invisible_characters(text, &mut reader.warnings);
+        pasted::report_invisible_characters(text, reader);
         reader.warnings.sort_by_key(|warning| warning.position);
         without_problems(read)
     }
@@ -61,7 +62,9 @@ impl ClusterSpec {
                 .collect(),
             host: Vec::new(),
         };
-        without_problems(reading::read(text, networks)).map(|read| read.spec)
+        let mut read = reading::read(text, networks);
+        pasted::report_invisible_characters(text, &mut read.reader);
+        without_problems(read).map(|read| read.spec)
     }
 
     /// Parses a spec from the cluster's log, which the proposing agent has validated. Rules added since then must not leave the cluster
@@ -81,6 +84,7 @@ fn without_problems(read: reading::Reading) -> Result<ValidSpec, SpecProblems> {
             spec,
             positions: reader.positions,
             warnings: reader.warnings,
+            new_node_files: None,
         })
     } else {
         Err(SpecProblems::new(reader.problems))
@@ -108,6 +112,21 @@ impl ValidSpec {
         self
     }
 
+    /// The same with another `nodes.filesId`, and with the content of its secret unless that is stored already.
+    #[must_use]
+    pub fn with_node_files(mut self, id: Option<String>, content: Option<Secret>) -> Self {
+        if let Some(nodes) = &mut self.spec.nodes {
+            nodes.files_id = id;
+            self.new_node_files = content;
+        }
+        self
+    }
+
+    /// The content to store as [`ClusterSpec::node_files_secret`].
+    pub fn new_node_files(&self) -> Option<&Secret> {
+        self.new_node_files.as_ref()
+    }
+
     /// The same with another bundle.
     #[must_use]
     pub fn with_bundle(mut self, bundle: &str, version: super::KubernetesVersion) -> Self {
@@ -125,11 +144,44 @@ impl ValidSpec {
         self
     }
 
-    /// The same with the `protectHosts` of `earlier`, unless it has its own.
+    /// The same with the pools' bundles of an upgrade. A pool that no longer has a bundle of its own gets none.
+    #[must_use]
+    pub fn with_upgraded_pools(mut self, bundles: &BTreeMap<String, String>) -> Self {
+        for (name, pool) in self
+            .spec
+            .nodes
+            .iter_mut()
+            .flat_map(|nodes| &mut nodes.pools)
+        {
+            if let Some((own, next)) = pool.bundle.as_mut().zip(bundles.get(name)) {
+                own.clone_from(next);
+            }
+        }
+        self
+    }
+
+    /// The same with the `protectHosts` and `containerd` of `earlier`, unless it has its own.
     #[must_use]
     pub fn with_protection_of(mut self, earlier: &ClusterSpec) -> Self {
         if let Some((nodes, earlier)) = self.spec.nodes.as_mut().zip(earlier.nodes.as_ref()) {
             nodes.protect_hosts = nodes.protect_hosts.or(earlier.protect_hosts);
+            if nodes.containerd.is_none() {
+                nodes.containerd.clone_from(&earlier.containerd);
+            }
+            if let Some((own, earlier)) = nodes.containerd.as_mut().zip(earlier.containerd.as_ref())
+            {
+                own.standard_paths = own.standard_paths.or(earlier.standard_paths);
+            }
+        }
+        self
+    }
+
+    /// The same with the `addons.metricsServer` of `earlier`, if it has nodes and no such section of its own.
+    #[must_use]
+    pub fn with_metrics_server_of(mut self, earlier: &ClusterSpec) -> Self {
+        let own = &mut self.spec.addons.metrics_server;
+        if self.spec.nodes.is_some() && own.is_none() {
+            own.clone_from(&earlier.addons.metrics_server);
         }
         self
     }
@@ -151,6 +203,7 @@ impl ValidSpec {
         spec.vip.preference.clear();
         spec.vip.failback = false;
         spec.vip.on_acquire = None;
+        spec.vip.service_ports.clear();
         spec.endpoint = Some(Endpoint {
             host: address.to_string(),
             port: None,

@@ -9,7 +9,7 @@ use super::{AddressPrefix, HealthScheme, Interface, PodNetwork, VipSpec};
 use crate::nodes::overlay_range;
 
 /// Ports reserved for the agent, etcd and the other components.
-const RESERVED_PORTS: [(u16, &str); 8] = [
+pub(super) const RESERVED_PORTS: [(u16, &str); 8] = [
     (2379, "etcd client traffic"),
     (2380, "etcd peer traffic"),
     (2381, "etcd health checks"),
@@ -26,6 +26,7 @@ const SERVICES: &str = "spec.network.serviceCidr";
 pub(crate) fn validate(spec: &ClusterSpec, r: &mut Reader) {
     vip(spec, r);
     super::vip_track::validate(&spec.vip, r);
+    super::service_ports::validate(spec, r);
     lease(spec, r);
     ports(spec, r);
     health(spec, r);
@@ -37,6 +38,7 @@ pub(crate) fn validate(spec: &ClusterSpec, r: &mut Reader) {
     backends(spec, r);
     super::authentication::validate(spec, r);
     super::security::validate(spec, r);
+    super::registries::validate(spec, r);
 }
 
 /// Records a problem unless one of the paths involved already has one.

@@ -1,5 +1,7 @@
 //! The nodes that khactl runs, and the hosts that are drained. All of it requires feature level 2.
 
+mod fencing;
+mod pools;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -11,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Refused};
 
+pub use fencing::{DATA_TIME, FENCING_LEVEL, Fence, FenceCommand, FenceStage, Fencing};
+pub use pools::{Placement, PoolCommand, Pools};
 pub use records::{NODES_MAX, NodeRecord, RecordCommand};
 pub use turns::{NodeTurn, TurnCommand};
 
@@ -29,8 +33,12 @@ pub struct Nodes {
     pub turns: BTreeMap<String, NodeTurn>,
     /// The directory that becomes `spec.nodes.bundle` when the control plane's upgrade is complete.
     pub next_bundle: Option<String>,
+    #[serde(skip_serializing_if = "Pools::is_empty")]
+    pub pools: Pools,
     /// The operation that last restored etcd in place while there were records.
     pub last_restore: Option<u64>,
+    #[serde(skip_serializing_if = "Fencing::is_empty")]
+    pub fencing: Fencing,
 }
 
 impl Nodes {
@@ -58,7 +66,9 @@ impl Nodes {
             self.removed.insert(name.to_owned());
         }
         self.maintenance.remove(name);
+        self.pools.nodes.remove(name);
         self.turns.remove(name);
+        self.fencing.forget(name);
     }
 }
 
@@ -67,6 +77,8 @@ impl Nodes {
 pub enum NodeCommand {
     Record(RecordCommand),
     Turn(TurnCommand),
+    Fence(FenceCommand),
+    Pool(PoolCommand),
 }
 
 impl NodeCommand {
@@ -82,6 +94,8 @@ impl NodeCommand {
         match self {
             Self::Record(command) => command.audit_text(),
             Self::Turn(command) => command.audit_text(),
+            Self::Fence(command) => command.audit_text(),
+            Self::Pool(command) => command.audit_text(),
         }
     }
 }
@@ -94,6 +108,8 @@ impl ClusterState {
     ) -> Result<u64, Refused> {
         match command {
             NodeCommand::Record(command) => self.change_node_record(command, at_ms)?,
+            NodeCommand::Pool(command) => self.change_pools(command, at_ms)?,
+            NodeCommand::Fence(command) => return self.change_fence(command, at_ms),
             NodeCommand::Turn(command) => self.change_node_turn(command, at_ms)?,
         }
         Ok(0)

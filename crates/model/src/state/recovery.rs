@@ -1,4 +1,4 @@
-//! Reduces the cluster to one host after the permanent loss of a majority (docs/lease.md, M4).
+//! Reduces the cluster to one host after the permanent loss of a majority (docs/internals/lease.md, M4).
 
 use khactl_errors::codes;
 

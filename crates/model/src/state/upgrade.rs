@@ -321,7 +321,7 @@ impl ClusterState {
                 return Err(Refused::new(
                     codes::UPGRADE_IRREVERSIBLE,
                     "the upgrade has passed an irreversible step: stored data may already be in the new version's format",
-                    "complete it, or restore the backup that was taken before it on a clean host; see docs/upgrades.md",
+                    "complete it, or restore the backup that was taken before it on a clean host; see docs/operating/upgrades.md",
                 ));
             }
             (UpgradeCommand::Finalize, Some(upgrade)) if upgrade.goal == Stage::New => {}
@@ -426,6 +426,7 @@ impl ClusterState {
         former.drain(..former.len().saturating_sub(FORMER_MAX));
         self.upgrades.current = None;
         self.nodes.next_bundle = None;
+        self.nodes.pools.next_bundles.clear();
         if let Some(record) = self.operations.get_mut(&id) {
             let failure = (!upgrade.failure.is_empty())
                 .then(|| format!("and rolled back because {}", upgrade.failure));

@@ -1,4 +1,4 @@
-//! Resets Pods' TCP connections to the Pods of a lost node, both direct ones and those through a Service (docs/lost-nodes.md).
+//! Resets Pods' TCP connections to the Pods of a lost node, both direct ones and those through a Service (docs/recovering/lost-nodes.md).
 //!
 //! A Pod accepts only a reset with the exact sequence number. khanode sends it a bare ACK, and reads that number from the answer.
 

@@ -164,7 +164,7 @@ pub fn blocks_removal(cx: &ClusterCx<'_>, host: &Host, force: bool) -> Option<(S
         return Some((why, format!("repair or remove {outvoted} first")));
     }
     (majority.is_empty() && found.hashes.contains_key(&host.id) && !force).then(|| {
-        let advice = "find out which member is right: see docs/repair.md, Members that differ. If it is another one, use `--force`";
+        let advice = "find out which member is right: see docs/recovering/repair.md, Members that differ. If it is another one, use `--force`";
         let why = format!("{name} may have the only good etcd data: {hashes}");
         (why, advice.to_owned())
     })

@@ -7,7 +7,7 @@ use crate::host::etcd::damage::Hash;
 
 /// What to do if the members differ and no majority agrees.
 pub const NO_MAJORITY_ADVICE: &str = "start the members that are down, so that they can be compared. Otherwise restore a backup, or \
-    choose the member to keep: see docs/repair.md, Members that differ. Do not reset a host or delete etcd data";
+    choose the member to keep: see docs/recovering/repair.md, Members that differ. Do not reset a host or delete etcd data";
 
 /// The result of one comparison.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

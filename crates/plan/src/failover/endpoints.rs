@@ -1,4 +1,4 @@
-//! Which API servers to withdraw from the `kubernetes` Service (docs/client-failover.md).
+//! Which API servers to withdraw from the `kubernetes` Service (docs/operating/client-failover.md).
 //!
 //! The API servers build its endpoints from leases in etcd, each of which its owner renews every 10 s. khactl withdraws a server once
 //! per outage, by deleting its lease first. One that is in fact alive adds itself again, and is then left alone, unless

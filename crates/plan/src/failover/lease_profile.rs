@@ -70,7 +70,7 @@ pub(crate) fn would_find_majority(vip: &VipFact, members: usize, lease_ms: u32) 
     reachable.count() >= members.div_ceil(2)
 }
 
-/// From a renewal to the deadline (docs/lease.md: RHO 2 %, DELTA min(3 ms, T/10), RENEW T/5).
+/// From a renewal to the deadline (docs/internals/lease.md: RHO 2 %, DELTA min(3 ms, T/10), RENEW T/5).
 fn spare_us(lease_ms: u32) -> u64 {
     let whole = u64::from(lease_ms) * 1_000;
     let earned = whole - whole * 2 / 100 - 3_000.min(whole / 10);

@@ -1,5 +1,5 @@
 //! Decides when the VIP's holder should hand it over, and to which host: by fitness, then by preference. The leader decides from the
-//! hosts' reports (docs/lease.md, P9). The lease protocol alone decides which host acquires a VIP that has no holder.
+//! hosts' reports (docs/internals/lease.md, P9). The lease protocol alone decides which host acquires a VIP that has no holder.
 //!
 //! ```text
 //! the holder leaves,   another has been fit for 1 s                         -> to the most preferred of these

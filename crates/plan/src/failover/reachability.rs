@@ -62,7 +62,7 @@ fn checks(vip: &VipSpec, holder: &str) -> String {
         format!("vip.onAcquire has moved the address (`khactl logs khavip --host {holder}`)")
     } else {
         format!(
-            "the routing daemon on {holder} announces the address, that the routers accept it (docs/routed.md)"
+            "the routing daemon on {holder} announces the address, that the routers accept it (docs/operating/routed.md)"
         )
     };
     format!("check that {delivery}, and that no firewall blocks the port")

@@ -80,7 +80,7 @@ pub fn assign<'a>(
     claims.sort_by_cached_key(|claim| {
         let service = claim.service;
         let mut published = service.ingress().iter().flat_map(|entry| &entry.ports);
-        let has_port = published.any(|entry| entry.port == claim.port.port);
+        let has_port = published.any(|entry| entry.port == i32::from(claim.port.port));
         (
             !has_port,
             &service.metadata.creation_timestamp,
@@ -211,7 +211,7 @@ impl<'a> Assignment<'a> {
                 .filter(|(_, owner)| std::ptr::eq(*owner, service));
             let ports: Vec<IngressPort> = own
                 .map(|(port, _)| IngressPort {
-                    port,
+                    port: port.into(),
                     protocol: TCP.to_owned(),
                 })
                 .collect();

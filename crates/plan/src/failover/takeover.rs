@@ -2,7 +2,7 @@
 //! it expires. The process would have done the same in a graceful shutdown.
 //!
 //! The holder must be proven dead: either this host has observed its own process exit ([`evaluate_own_exit`]), or a lost host's khavip must
-//! have killed it by now ([`evaluate_lost_host`], docs/fence.md). Otherwise the Lease is left to expire. No wall clocks are compared, and the
+//! have killed it by now ([`evaluate_lost_host`], docs/internals/fence.md). Otherwise the Lease is left to expire. No wall clocks are compared, and the
 //! update is conditional on the resource version that was evaluated.
 
 mod history;

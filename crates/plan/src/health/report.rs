@@ -208,9 +208,11 @@ impl Report<'_> {
         if self.health.acts {
             moved()
         } else if self.state.feature_level < MOVES_LEVEL {
-            format!("below feature level {MOVES_LEVEL}, roles move only by hand (docs/impaired.md)")
+            format!(
+                "below feature level {MOVES_LEVEL}, roles move only by hand (docs/recovering/impaired.md)"
+            )
         } else {
-            "with spec.failover.impairedHosts: report, roles move only by hand (docs/impaired.md)"
+            "with spec.failover.impairedHosts: report, roles move only by hand (docs/recovering/impaired.md)"
                 .to_owned()
         }
     }

@@ -170,7 +170,7 @@ pub fn describe(
             codes::NO_SCHEDULED_BACKUPS,
             "",
             "the cluster has no scheduled backups".to_owned(),
-            "add `spec.backup`; see docs/backup.md",
+            "add `spec.backup`; see docs/operating/backup.md",
         ));
     }
     if let Some(origin) = &backups.origin {

@@ -198,7 +198,7 @@ pub fn describe(
         status.advisories.push(found(
             codes::NOT_HARDENED,
             text,
-            "set them in spec.security; see docs/security.md",
+            "set them in spec.security; see docs/operating/security.md",
         ));
     }
 }

@@ -64,6 +64,9 @@ impl Examined {
                 self.loops.contains("survey")
             }
             codes::SERVING_CERTIFICATE_NOT_APPROVED => self.loops.contains("serving"),
+            codes::SERVICE_ADDRESS_NOT_PUBLISHED | codes::SERVICE_CLAIMS_VIP => {
+                self.loops.contains("services")
+            }
             codes::ROLLOUT_FAILING => self.loops.contains("rollouts"),
             codes::JOIN_OBJECT_OUTDATED => self.loops.contains("imported"),
             codes::ADDON_NOT_STORED => self.loops.contains("builtin"),
@@ -74,6 +77,8 @@ impl Examined {
             codes::SERVICE_UNREACHABLE | codes::VIP_UNREACHABLE => after(SERVICES_MS),
             codes::OIDC_ISSUER_UNREACHABLE => after(ISSUERS_MS),
             codes::DRAIN_BLOCKED | codes::DRAIN_POD_TERMINATING => after(DRAIN_MS),
+            codes::NODE_FENCE_PODS_STUCK | codes::NODE_FENCE_COMMAND_FAILED => after(PROBES_MS),
+            codes::NODE_FENCE_ACTIVE => self.loops.contains("fences"),
             codes::HOST_NOT_REPAIRED => after(DAMAGE_MS),
             codes::OPERATION_STALLED if self.unrecorded_rollout => {
                 after(STALLED_MS.unsigned_abs() + REPORTS_MS)

@@ -1,6 +1,9 @@
 //! The state of each node, from its record, its report and its Node object.
 
+mod advisories;
+mod lost;
 mod paths;
+mod pools;
 mod problems;
 
 use khactl_model::nodes::{NODE_SILENT_MS, NodeFacts, NodeReport, NodeStatus, NodesSummary};
@@ -12,6 +15,7 @@ use super::downtime;
 use crate::nodes::has_kubelet;
 use paths::{PATH_CODES, Paths};
 
+pub use lost::NETWORK_DOWN_TAINT;
 pub use problems::Coverage;
 pub(super) use problems::is_node_code;
 
@@ -24,6 +28,7 @@ const FIELD_CHARS_MAX: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Silent,
+    Fenced,
     NotReady,
     Removing,
     Rebooting,
@@ -37,8 +42,9 @@ enum Phase {
 }
 
 /// The values of [`NodeStatus::state`], in the order of `Phase`.
-pub const STATES: [&str; 10] = [
+pub const STATES: [&str; 11] = [
     "silent",
+    "fenced",
     "not-ready",
     "removing",
     "rebooting",
@@ -83,6 +89,7 @@ impl NodesView<'_> {
         };
         let paths = Paths::assess(self);
         status.nodes = Some(summarize(self.list_with(&paths)));
+        status.advisories.extend(advisories::all(self));
         status.pod_network = (spec.network == PodNetwork::Builtin).then(|| paths.status());
         problems::add(self, spec, paths, status)
     }
@@ -96,6 +103,7 @@ impl NodesView<'_> {
     /// The phase, apart from anything that is planned for the node.
     fn health(&self, name: &str) -> Phase {
         match self.facts.report(name, self.boot_ms) {
+            _ if self.is_lost(name) => Phase::Silent,
             None if self.is_settled() => Phase::Silent,
             None => Phase::Unknown,
             Some(report) if !report.healthy => Phase::NotReady,
@@ -115,6 +123,9 @@ impl NodesView<'_> {
                 .is_some_and(|host| host.removal.is_some())
         {
             return Phase::Removing;
+        }
+        if state.nodes.fencing.stops(name) {
+            return Phase::Fenced;
         }
         if state.nodes.maintenance.contains_key(name) {
             return Phase::Maintenance;
@@ -160,12 +171,13 @@ impl NodesView<'_> {
             name: name.to_owned(),
             address: record.address.to_string(),
             role: role.to_owned(),
+            pool: self.state.pool_of(name).unwrap_or_default().to_owned(),
             state: STATES[phase as usize].to_owned(),
             ready: self.health(name) == Phase::Ready && !is_cut_off,
             up_to_date: self
                 .facts
-                .config
-                .as_ref()
+                .configs
+                .of(self.state, name)
                 .is_some_and(|config| config.id == report.config_id),
             unschedulable: self
                 .facts

@@ -104,7 +104,7 @@ pub(super) fn advisories(cx: &Cx<'_>) -> Vec<Problem> {
             codes::NODE_HOST_POD_OUTSIDE_RANGE,
             "",
             format!("a Pod has the address {address}, outside spec.network.podCidr ({ranges})"),
-            "give the network plug-in that range, as in docs/integrations.md, and recreate the Pods",
+            "give the network plug-in that range, as in docs/operating/integrations.md, and recreate the Pods",
         )
     });
     [unused, foreign, outside].into_iter().flatten().collect()

@@ -1,4 +1,4 @@
-//! Finds the nodes that have lost power or their network, and decides what follows (docs/lost-nodes.md).
+//! Finds the nodes that have lost power or their network, and decides what follows (docs/recovering/lost-nodes.md).
 //!
 //! ```text
 //! each member's Probes ──► observations ──► the leader's verdict ──► Pods leave their Services, connections are reset

@@ -269,22 +269,18 @@ fn nodes(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     {
         return Step::Passed;
     }
-    let limit = node_turns::max_unavailable(cx);
-    let has_room = cx
-        .state
-        .turns_in(id)
-        .filter(|(_, turn)| !turn.finished)
-        .count()
-        < usize::from(limit);
+    let current = cx.state.turns_in(id).filter(|(_, turn)| !turn.finished);
+    let current: Vec<_> = current.map(|(name, _)| name).collect();
+    let limit = |name: &str| node_turns::max_unavailable(cx, name, &current);
     let targets = reboot_targets(record).filter(|name| {
         cx.state.nodes.records.contains_key(*name) && !cx.state.hosts.contains_key(*name)
     });
     node_turns::any(targets.map(|name| {
         match (turn_of(cx, id, name), cx.nodes.report(name, cx.now_ms)) {
             (Some(turn), _) if turn.finished => Step::Passed,
-            (None, _) if !has_room => Step::Passed,
+            (None, _) if current.len() >= usize::from(limit(name)) => Step::Passed,
             (_, None) => Step::Wait(node_turns::silent(name), None),
-            (None, Some(_)) => node_turns::begin(id, name, limit),
+            (None, Some(_)) => node_turns::begin(id, name, limit(name)),
             (Some(turn), Some(_)) if turn.started => finish_when_ready(cx, name, turn),
             (Some(turn), Some(report)) => node_turns::drained(cx, name, turn)
                 .then(|| node_turns::start(id, name, Some(report.boot_id.clone()))),

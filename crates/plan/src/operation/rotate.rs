@@ -147,7 +147,7 @@ pub fn instructions(keys: &[Key], step: &str) -> String {
             "the new service account key signs. Restart the Pods of a network plug-in such as Calico now, because it can keep its token for many hours. Wait an hour until other Pods have refreshed their tokens, or restart them, and replace other tokens",
         ));
     }
-    format!("{} (docs/certificates.md)", parts.join("; "))
+    format!("{} (docs/operating/certificates.md)", parts.join("; "))
 }
 
 /// The current phase of a rotation.

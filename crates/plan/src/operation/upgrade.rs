@@ -292,6 +292,7 @@ fn conclude(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
             .clone()
             .with_bundle(&to.bundle, version)
             .with_upgraded_nodes(cx.state.nodes.next_bundle.as_deref())
+            .with_upgraded_pools(&cx.state.nodes.pools.next_bundles)
             .to_yaml(),
         (Stage::New, None) => {
             return Step::Fail(format!("{} is not a version", to.kubernetes));

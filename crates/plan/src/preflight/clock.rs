@@ -1,7 +1,7 @@
 //! Whether the host's clock is synchronized, and whether it may be slewed faster than the lease tolerates.
 //!
 //! Tokens, certificates and the joining host's clock (KHA2032) need the time of day. The lease needs only that clocks run
-//! at about the same rate: docs/lease.md, RHO.
+//! at about the same rate: docs/internals/lease.md, RHO.
 
 use khactl_errors::codes;
 use khactl_model::preflight::ClockFacts;

@@ -49,7 +49,7 @@ pub fn announcement(vip: &VipSpec, has_bgp_session: bool) -> Option<Finding> {
             CHECK,
             codes::VIP_NOT_ANNOUNCED,
             "this host has no BGP session and the spec has no vip.onAcquire, so other hosts probably cannot reach the routed VIP here",
-            "check that FRR or BIRD runs and reaches its routers (docs/routed.md), unless another protocol announces the VIP",
+            "check that FRR or BIRD runs and reaches its routers (docs/operating/routed.md), unless another protocol announces the VIP",
         )
     })
 }

@@ -55,7 +55,7 @@ pub fn vip_notes(present: &ClusterSpec, next: &ClusterSpec) -> Vec<String> {
     let mut notes = Vec::new();
     if next.vip.is_routed() && !(present.vip.is_routed() && added.is_empty()) {
         notes.push(
-            "the routing daemons and the routers' filters, or vip.onAcquire, must be ready for the routed VIP: see docs/routed.md"
+            "the routing daemons and the routers' filters, or vip.onAcquire, must be ready for the routed VIP: see docs/operating/routed.md"
                 .to_owned(),
         );
     }

@@ -148,6 +148,8 @@ pub fn kept(state: &ClusterState, next: &ValidSpec) -> Vec<String> {
         .iter()
         .chain([next])
         .flat_map(|spec| spec.files.values());
-    let names: BTreeSet<String> = files.map(FileSpec::secret_name).collect();
+    let mut names: BTreeSet<String> = files.map(FileSpec::secret_name).collect();
+    let specs = earlier.iter().chain([next]);
+    names.extend(specs.filter_map(|spec| spec.node_files_secret()));
     names.into_iter().collect()
 }

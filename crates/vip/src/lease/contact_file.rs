@@ -1,4 +1,4 @@
-//! Stores the time of the last majority contact on tmpfs, for the next process's fence (docs/fence.md, F7). The stored time is never
+//! Stores the time of the last majority contact on tmpfs, for the next process's fence (docs/internals/fence.md, F7). The stored time is never
 //! later than the real one, and an unreadable file means no contact, so a lost or torn write cannot keep a process alive.
 
 use std::fs::{File, OpenOptions};

@@ -129,7 +129,7 @@ impl LeaseHandle {
             .request(|requests| requests.fitness = Some(fitness));
     }
 
-    /// Replaces the list of processes to kill on quorum loss (docs/fence.md).
+    /// Replaces the list of processes to kill on quorum loss (docs/internals/fence.md).
     pub(crate) fn fence(&self, processes: Box<[FencedProcess]>) {
         self.commands
             .request(|requests| requests.fenced = Some(processes));

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use khactl_proto::v1;
+use khactl_proto::v1::vip_clients_client::VipClientsClient;
 use khactl_proto::v1::vip_services_client::VipServicesClient;
 
 use crate::failover::{ALL, holder};
@@ -39,6 +40,25 @@ fn keeping(port: u32) -> v1::VipServicesRequest {
         listed: vec![port],
         keep: true,
         ports: Vec::new(),
+    }
+}
+
+/// Carries the holder's list of clients to the other hosts, as khad does.
+fn share_clients(network: &mut Network, from: u64) {
+    let first = network.host(from).call(async |channel| {
+        let request = v1::VipWatchClientsRequest {};
+        let lists = VipClientsClient::new(channel)
+            .watch_services(request)
+            .await?;
+        lists.into_inner().message().await
+    });
+    let list = first.expect("watched").expect("a list");
+    for id in ALL.into_iter().filter(|id| *id != from) {
+        let list = list.clone();
+        let stored = network
+            .host(id)
+            .call(async |channel| VipClientsClient::new(channel).remember_services(list).await);
+        stored.expect("remembered");
     }
 }
 
@@ -79,6 +99,8 @@ fn a_service_follows_a_handover_and_keeps_its_nodes_until_its_port_is_unlisted()
     });
     let client = client.expect("served");
 
+    // The handover waits only 3 ms for the resets. The next holder sends those that were late.
+    share_clients(&mut network, first);
     assert!(network.host(first).hand_over(0));
     until("the client is reset", || is_reset(&client));
     until("the next holder serves", || connect(&network).is_some());

@@ -33,7 +33,7 @@ pub(crate) fn lose_majority(cluster: &Cluster, recovery: Recovery) -> Result<i64
     revision.context("etcd reports no revision")
 }
 
-/// Does what docs/disaster-recovery.md tells the operator to.
+/// Does what docs/recovering/disaster-recovery.md tells the operator to.
 pub(crate) fn recover(cluster: &Cluster, recovery: Recovery) -> Result<()> {
     let (survivor, others) = roles(cluster, recovery);
     let disk = Disk(cluster.host(&survivor));

@@ -24,7 +24,7 @@ const OPERATOR: &str = "Admin/Logs Admin/Restart Admin/TransferVip Admin/Transfe
     Backups/Drill Hosts/Reboot Hosts/SetMaintenance Keys/Encryption Keys/Renew Maintenance/Repair Maintenance/Defragment Maintenance/Disarm Monitoring/SupportFiles";
 const ROOT: &str = "Admin/Init Admin/Join Admin/Leave Admin/Recover Admin/Reset Admin/EndComponents Backups/Restore \
     Backups/Rehearse Keys/InitWithCa Maintenance/CheckReset Maintenance/PlanImport";
-const FOR_USERS: [&str; 10] = [
+const FOR_USERS: [&str; 11] = [
     "Admin",
     "Backups",
     "Hosts",
@@ -33,6 +33,7 @@ const FOR_USERS: [&str; 10] = [
     "ManifestSets",
     "Monitoring",
     "Nodes",
+    "Pools",
     "Upgrades",
     "Users",
 ];

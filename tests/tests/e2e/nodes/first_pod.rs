@@ -7,7 +7,7 @@ use khactl_lab::BUSYBOX_IMAGE;
 use khactl_tests::{Cluster, LONG, SOON, built_bundle, until};
 use serde_json::json;
 
-use super::{khactl, kubectl};
+use super::{khactl, kubectl, metrics_server};
 
 #[test]
 fn long_init_leads_to_a_pod_with_either_network() {
@@ -20,6 +20,9 @@ fn long_init_leads_to_a_pod_with_either_network() {
     khactl(&cluster, &init).ok();
     assert!(first_pod_address(&cluster).starts_with("10.244.0."));
     the_host_is_protected(&cluster);
+    metrics_server::blocks_nothing_without_its_image(&cluster);
+    metrics_server::is_registered_while_a_pod_is_available(&cluster);
+    metrics_server::waits_until_the_operators_own_is_deleted(&cluster);
     a_taken_name_is_refused(&cluster);
     for host in ["n1", "cp1"] {
         cluster.khactl(host, &["reset", "--yes", "--force"]).ok();

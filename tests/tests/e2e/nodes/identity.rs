@@ -98,13 +98,14 @@ pub(super) fn a_removed_node_stays_out_until_it_joins_again(
         assert_refused(&old.request(signer));
     }
     cluster.host(node).start().expect("a boot");
-    until("the booted kubelet is refused", LONG, || {
-        let log = cluster.run(node, "khactl", &["logs", "kubelet"]).stdout;
-        // After a refusal the kubelet looks for an existing Node, and logs only that error.
-        log.find(&format!(
-            r#"error getting existing node" err="nodes \"{node}\" not found"#
-        ))
-    });
+    until(
+        "the booted node is refused, and starts no kubelet",
+        LONG,
+        || {
+            let status = cluster.run(node, "khactl", &["status"]).stderr;
+            status.find("KHA4101").and(status.find("KHA4629"))
+        },
+    );
     assert_eq!(
         kubectl(cluster, "get nodes -o name"),
         format!("node/{other}")

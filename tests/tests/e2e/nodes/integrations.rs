@@ -78,16 +78,23 @@ fn await_no_finding(cluster: &Cluster, code: &str) {
     });
 }
 
-fn pids(cluster: &Cluster, name: &str) -> Vec<String> {
+fn pids(cluster: &Cluster, name: &str) -> Vec<u32> {
     let found = cluster.host(NODE).processes_named(name);
-    found.iter().map(|one| one.pid.to_string()).collect()
+    found.iter().map(|one| one.pid).collect()
 }
 
-/// The process `httpd` in a Pod of the second handler.
+/// A server has a child process while it answers.
+fn await_servers(cluster: &Cluster, count: usize) -> Vec<u32> {
+    until(&format!("{count} servers run"), SOON, || {
+        Some(pids(cluster, "httpd")).filter(|found| found.len() == count)
+    })
+}
+
+/// The process `httpd` in a Pod of the second handler. The lab finds only processes of the host's PID namespace.
 fn start_web(cluster: &Cluster, name: &str, port: u16) {
     cluster.create(&json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
-        "spec": {"nodeName": NODE, "runtimeClassName": "second", "terminationGracePeriodSeconds": 1, "containers": [{
+        "spec": {"nodeName": NODE, "runtimeClassName": "second", "hostPID": true, "terminationGracePeriodSeconds": 1, "containers": [{
             "name": "web", "image": BUSYBOX_IMAGE, "command": ["httpd", "-f", "-h", "/etc"],
             "ports": [{"containerPort": 80, "hostPort": port}],
         }]},
@@ -119,6 +126,7 @@ fn the_spec_turns_the_files_on(cluster: &Cluster, sections: &str) {
     cluster.create(&json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "second"}, "handler": "second"}));
     start_web(cluster, "first", 8080);
     assert_eq!(cluster.sh(NODE, "ls /run/second | wc -l"), "2");
+    kubectl(cluster, "wait pod first --for=condition=Ready");
     let address = kubectl(cluster, "get pod first -o=jsonpath={.status.podIP}");
     assert!(address.starts_with("10.244."), "{address}");
     assert_eq!(cluster.client_pod(NODE), Some(client));
@@ -163,7 +171,7 @@ fn a_plugin_is_chained(cluster: &Cluster) {
 }
 
 fn a_broken_drop_in_is_named(cluster: &Cluster) {
-    let servers = pids(cluster, "httpd");
+    let servers = await_servers(cluster, 2);
     let invalid =
         "[plugins.\"io.containerd.grpc.v1.cri\".containerd]\ndefault_runtime_name = \"missing\"";
     put(
@@ -216,7 +224,7 @@ fn damage_waits_for_a_request(cluster: &Cluster, sections: &str) {
         let stored = cluster.sh(NODE, "cat /var/lib/khactl-node/*.json");
         stored.find(r#""automatic_repair":false"#)
     });
-    let (servers, namespaces) = (pids(cluster, "httpd"), cluster.sh(NODE, "ls /run/netns"));
+    let (servers, namespaces) = (await_servers(cluster, 3), cluster.sh(NODE, "ls /run/netns"));
     cluster.sh(
         NODE,
         "rm /var/lib/khactl-node/containerd/io.containerd.metadata.v1.bolt/meta.db",
@@ -233,6 +241,7 @@ fn damage_waits_for_a_request(cluster: &Cluster, sections: &str) {
             .then_some(())
     });
     await_web(cluster, "chained", 8081);
+    cluster.await_nodes(&[NODE]);
     await_no_finding(cluster, "KHA4213");
     let present = cluster.sh(NODE, "ls /run/netns");
     assert!(

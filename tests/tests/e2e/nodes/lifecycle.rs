@@ -47,7 +47,7 @@ pub(super) fn upgrade(cluster: &Cluster) {
     });
 }
 
-/// Follows docs/certificates.md, and changes nothing on the nodes.
+/// Follows docs/operating/certificates.md, and changes nothing on the nodes.
 pub(super) fn rotate_cas(cluster: &Cluster) {
     let trusted =
         |node: &str| cluster.sh(node, "cd /var/lib/khactl-node/pki; cat agent-ca.crt ca.crt");

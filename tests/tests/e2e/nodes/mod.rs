@@ -1,16 +1,24 @@
 //! Nodes that khactl runs, with real kubelets and containerd. `make bench-nodes` measures how long things take.
 
 mod access;
+mod admin_kubectl;
 mod components;
 mod configuration;
+mod fencing;
 mod first_pod;
 mod host_port;
 mod identity;
+mod integrations;
 mod joining;
 mod lifecycle;
+mod load_balancer;
+mod lost;
+mod metrics_server;
 mod monitoring;
 mod network;
 mod operations;
+mod pools;
+mod registries;
 
 use std::time::Duration;
 
@@ -31,6 +39,7 @@ fn bare_hosts_become_nodes_and_run_pods() {
     access::assert_confined(&cluster, "n1");
     joining::labels_and_taints_are_set(&cluster);
     monitoring::nodes_show_everywhere(&cluster);
+    admin_kubectl::works_on_a_member_and_not_on_a_node(&cluster, "cp2", "n1");
     components::logs_are_read_on_the_node(&cluster, "n1", "n2");
     components::logs_are_read_on_the_node(&cluster, "cp1", "n2");
     network::carries_traffic(&cluster);

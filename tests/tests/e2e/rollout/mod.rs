@@ -224,7 +224,8 @@ fn no_host_wrote_a_token_down(hosts: &Hosts) {
 
 /// Compares systemd's exposure score, from 0 (hardened) to 10 (exposed), with the documentation.
 fn the_units_are_hardened_as_documented(hosts: &Hosts) {
-    let page = fs::read_to_string(repository().join("docs/install.md")).expect("the page");
+    let page =
+        fs::read_to_string(repository().join("docs/getting-started/install.md")).expect("the page");
     for unit in ["khad", "khactl-shutdown"] {
         let begins = format!("`systemd-analyze security {unit}.service` gives it ");
         let (_, rest) = page.split_once(&begins).expect("the page names it");

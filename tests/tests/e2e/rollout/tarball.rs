@@ -11,7 +11,7 @@ use super::inventories::but;
 use super::traces::Traces;
 
 const HOST: &str = "cp1";
-/// An administrator's own agent setting, as in docs/install.md.
+/// An administrator's own agent setting, as in docs/getting-started/install.md.
 const OWN: &str = "dataDir: /var/lib/khactl";
 /// The processes that an upgrade does not restart.
 const STAY: [&str; 3] = ["etcd", "kube-apiserver", "kube-scheduler"];

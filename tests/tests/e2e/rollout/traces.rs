@@ -7,13 +7,14 @@ use khactl_tests::{Hosts, SOON, until};
 /// The components, to `pgrep -x`: the kernel keeps 15 characters of a name.
 const COMPONENTS: &str = "etcd|kube-apiserver|kube-controller|kube-scheduler|khavip";
 /// Ignored paths: the installation files that Ansible copies, and files that other software changes constantly.
-const NOT_OURS: [&str; 15] = [
+const NOT_OURS: [&str; 16] = [
     // All but khactl's.
     "/var/log/[!k]*",
     "/opt/khactl/release",
     // They belong to the package, and an upgrade adds those of new commands.
     "/usr/share/man/man1/khactl-*",
-    // An upgrade also adds the node agent.
+    // An upgrade also adds the fence agents' wrapper and the node agent.
+    "/usr/bin/khactl-fence-agent",
     "/usr/bin/khanode",
     "/usr/lib/systemd/system/khanode.service",
     "/usr/share/man/man8/khanode*",

@@ -160,6 +160,8 @@ async fn create(
     require_compatible(&verified, &spec)?;
     warn_of_older_etcd(&verified, &spec, progress).await;
     if !request.spec_yaml.is_empty() {
+        let stored = crate::nodes::files::Stored::of(&backup.state, &backup.sealing);
+        spec = crate::nodes::files::for_new_cluster(CONTEXT, spec, stored.as_ref())?;
         preflight::spec_files::refuse_in_restore(CONTEXT, &agent.config, &files_in(backup), &spec)?;
     }
     let tools = Prepared::check(agent, &spec, &verified.data).await?;
@@ -195,6 +197,11 @@ async fn create(
     if let Some(warning) = node_warning(&backup.state, &spec).filter(|_| !rehearsal) {
         progress.warn(VERIFY, &warning).await;
     }
+    for (_, warning) in khactl_plan::nodes::pools::undefined(&spec, &backup.state) {
+        if spec.nodes.is_some() {
+            progress.warn(VERIFY, &warning).await;
+        }
+    }
     for warning in interrupted(&backup.state, &spec, seed.rotation.as_ref()) {
         progress.warn(VERIFY, &warning).await;
     }
@@ -228,7 +235,7 @@ fn choose_cas(
         if let Some(reason) = expired_ca::expiry(backup, key).or(asked) {
             seed.authorities.remove(key.name());
             warnings.push(format!(
-                "{reason}, so the restored cluster gets a self-signed one; update its clients (docs/company-ca.md)"
+                "{reason}, so the restored cluster gets a self-signed one; update its clients (docs/operating/company-ca.md)"
             ));
         }
     }
@@ -401,7 +408,9 @@ fn spec_of<'a>(
     }
     // A file that was generated for the restore cannot know this setting, and a change of it would drain every node.
     let spec = match state.readable_spec() {
-        Some(earlier) => spec.with_protection_of(&earlier),
+        Some(earlier) => spec
+            .with_metrics_server_of(&earlier)
+            .with_protection_of(&earlier),
         None => spec,
     };
     Ok((spec, file))
@@ -482,6 +491,7 @@ fn seed(
         tokens: tokens.collect(),
         nodes: state.restorable_nodes(),
         maintenance: state.restorable_maintenance(),
+        pools: state.nodes.pools.clone(),
         manifests: state.manifests.sets.clone(),
     };
     let dropped = [READ_KEYS, PENDING_READ_KEYS, rehearsal::MARKER];

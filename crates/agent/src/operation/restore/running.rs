@@ -190,6 +190,8 @@ async fn begin(
             .signer
             .map(|signer| (SIGNER.to_owned(), signer_digits(&signer))),
     );
+    let data_time = khactl_model::state::DATA_TIME.to_owned();
+    params.extend(input.at_ms.map(|at_ms| (data_time, at_ms.to_string())));
     params.extend(previous().map(|path| (REPLACED.to_owned(), path)));
     let begun = async {
         member.cluster.barrier().await?;

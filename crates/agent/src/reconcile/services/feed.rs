@@ -6,15 +6,18 @@ use khactl_plan::failover::services::{EndpointSlice, Node, Service};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::watch;
 
-use super::INTERVAL;
 use crate::pki::api_client::api;
 use crate::state::member::Member;
 use crate::time;
 
 /// A watch that lasts this long has succeeded.
-const ESTABLISHED_MS: u64 = 15_000;
+const ESTABLISHED: Duration = Duration::from_secs(15);
+/// The pause before the next watch. It grows while they fail, because each attempt may list the whole collection.
+const PAUSE_MIN_MS: u64 = 500;
+const PAUSE_MAX_MS: u64 = 5_000;
 
 #[derive(Default)]
 pub(super) struct Feed {
@@ -51,7 +54,7 @@ impl<T: DeserializeOwned + PartialEq> Collection<T> {
                 outcome.map_err(|error| format!("HTTP status {:?}", error.code()))
             };
             let established = async {
-                time::pause(std::time::Duration::from_millis(ESTABLISHED_MS)).await;
+                time::pause(ESTABLISHED).await;
                 if self.objects.borrow().is_some() {
                     self.failing_since_ms.store(0, Ordering::Relaxed);
                 }
@@ -68,7 +71,12 @@ impl<T: DeserializeOwned + PartialEq> Collection<T> {
                         .store(time::boot_ms(), Ordering::Relaxed);
                 }
             }
-            time::pause(INTERVAL / 2).await;
+            let failing_ms = match self.failing_since_ms.load(Ordering::Relaxed) {
+                0 => 0,
+                since_ms => time::boot_ms().saturating_sub(since_ms),
+            };
+            let pause_ms = (failing_ms / 4).clamp(PAUSE_MIN_MS, PAUSE_MAX_MS);
+            time::pause(Duration::from_millis(pause_ms)).await;
         }
     }
 

@@ -175,7 +175,7 @@ async fn degraded(host: &str, ports: Vec<v1::VipServiceStatus>) -> Vec<Problem> 
                     port.port, port.service
                 ),
                 advice:
-                    "free the port on this host; for the connection limit, see docs/services.md"
+                    "free the port on this host; for the connection limit, see docs/operating/services.md"
                         .to_owned(),
             });
         }

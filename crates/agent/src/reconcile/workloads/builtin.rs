@@ -1,7 +1,10 @@
 //! Renders the add-ons and kubeadm's objects from the spec, and stores them as sets when they differ.
 
 use khactl_errors::codes;
-use khactl_kube::builtin::{COREDNS, Inputs, KUBE_PROXY, KUBEADM, render, stored};
+use khactl_kube::builtin::registration::{self, Decision, Observed};
+use khactl_kube::builtin::{
+    COREDNS, Inputs, KUBE_PROXY, KUBEADM, METRICS_API, METRICS_SERVER, render, stored,
+};
 use khactl_kube::manifest::unpack;
 use khactl_kube::node;
 use khactl_model::spec::ClusterSpec;
@@ -35,7 +38,13 @@ pub(super) async fn run(member: &Member) {
                 .coredns
                 .as_ref()
                 .is_some_and(|addon| addon.enabled);
-            let nodes = if has_dns {
+            let watches_metrics = registration::needs_observation(&spec);
+            let metrics = if watches_metrics {
+                observe_metrics(member).await
+            } else {
+                Some(Observed::default())
+            };
+            let nodes = if has_dns || watches_metrics {
                 count_nodes(member).await
             } else {
                 Some(0)
@@ -43,8 +52,13 @@ pub(super) async fn run(member: &Member) {
             if let Some(count @ 2..) = nodes {
                 delay = checks::survey_interval(count);
             }
-            let inputs = Some((seen, nodes.map(|count| count.min(2))));
-            if rendered_from != inputs && store_all(member, &spec, nodes).await {
+            // The decision also changes without a new revision: when a deleted set is pruned, or the feature level rises.
+            let decision = metrics.filter(|_| nodes.is_some()).map(|observed| {
+                let state = member.cluster.state();
+                registration::decide(&spec, &state.manifests, observed, state.feature_level)
+            });
+            let inputs = Some((seen, nodes.map(|count| count.min(2)), decision.clone()));
+            if rendered_from != inputs && store_all(member, &spec, nodes, decision).await {
                 rendered_from = inputs;
             }
         }
@@ -58,17 +72,36 @@ async fn count_nodes(member: &Member) -> Option<usize> {
     Some(nodes.iter().filter(|node| node.counts_for_spread()).count())
 }
 
+/// `None` while the API does not answer.
+async fn observe_metrics(member: &Member) -> Option<Observed> {
+    registration::observe(&api(member).await.ok()?).await.ok()
+}
+
 /// Returns whether every set was stored as the spec describes it.
-async fn store_all(member: &Member, spec: &ClusterSpec, nodes: Option<usize>) -> bool {
+async fn store_all(
+    member: &Member,
+    spec: &ClusterSpec,
+    nodes: Option<usize>,
+    decision: Option<Decision>,
+) -> bool {
     let (mut problems, mut advisories) = (Vec::new(), Vec::new());
     let mut waits = false;
-    for name in [KUBEADM, KUBE_PROXY, COREDNS] {
+    let mut names = vec![KUBEADM, KUBE_PROXY, COREDNS];
+    // While the API does not answer, metrics-server stays as it is.
+    if let Some(decision) = &decision {
+        names.extend([METRICS_API, METRICS_SERVER]);
+        advisories.extend(decision.advisory.clone());
+    }
+    for name in names {
         let exists = member.cluster.state().manifests.sets.contains_key(name);
         // Without the number of Nodes a stored CoreDNS would lose its spread, and restart.
         if (name == KUBEADM && !exists) || (name == COREDNS && exists && nodes.is_none()) {
             continue;
         }
-        let (spec, waiting) = adjust(member, name, spec).await;
+        let (mut spec, waiting) = adjust(member, name, spec).await;
+        if decision.as_ref().is_some_and(|found| found.withholds(name)) {
+            spec.addons.metrics_server = None;
+        }
         waits |= waiting.is_some();
         advisories.extend(waiting);
         match store(
@@ -133,13 +166,21 @@ async fn adjust(member: &Member, name: &str, spec: &ClusterSpec) -> (ClusterSpec
 /// Why the nodes may lack the images of the spec's node bundle.
 async fn awaited_images(member: &Member, spec: &ClusterSpec) -> Option<String> {
     // The configuration in the leader's facts may still be that of the previous spec.
-    let Some((digest, manifest)) = bundle::nodes::digest(&spec.nodes.as_ref()?.bundle).await else {
+    let mut found = bundle::nodes::Found::of(spec).await;
+    if !spec
+        .nodes
+        .as_ref()?
+        .bundles()
+        .all(|directory| found.0.contains_key(directory))
+    {
         return Some("the leader does not have the node bundle yet".to_owned());
-    };
-    manifest.images().next()?;
-    let config = khactl_plan::nodes::config(spec, &digest, &manifest.kubernetes);
+    }
+    found
+        .0
+        .retain(|_, (_, manifest)| manifest.images().next().is_some());
+    let configs = found.configs(spec);
     let (state, facts) = (member.cluster.state(), member.nodes.borrow());
-    lacking_images(spec, &state, &facts, &config.id, time::boot_ms())
+    lacking_images(spec, &state, &facts, &configs, time::boot_ms())
 }
 
 /// Renders one set and stores it if it differs. Returns an advisory if a user's set declares some of its objects.

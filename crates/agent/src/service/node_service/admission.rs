@@ -161,7 +161,7 @@ async fn check_bundle(
             "the node bundle{owner} is for {}, but the node is {arch}",
             manifest.arch
         ),
-        "use a token of a pool whose bundle is for the node's architecture (docs/pools.md)",
+        "use a token of a pool whose bundle is for the node's architecture (docs/operating/pools.md)",
     ))
 }
 

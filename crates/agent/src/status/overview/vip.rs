@@ -71,7 +71,7 @@ pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec
             "if khavip hangs, the host keeps the VIP until the address lifetime expires; fix the cause above or install \
              nftables, then run `pkill khavip`: it restarts with the best available gate",
         )),
-        // See docs/lease.md, G3.
+        // See docs/internals/lease.md, G3.
         "nft" => Some((
             "nftables blocks VIP traffic after a timeout instead of at a deadline",
             "if khavip stalls while setting the timeout, the host keeps the VIP that much longer; fix the cause above, \

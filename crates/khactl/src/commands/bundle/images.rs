@@ -25,7 +25,11 @@ pub(super) fn run(path: &Path, output: Output) -> Result<(), Failure> {
         )
     })?;
     let mut images = khactl_kube::builtin::images(&spec);
-    images.extend(sandbox(&spec));
+    for pool in std::iter::once(None).chain(spec.pool_names().map(Some)) {
+        let image = spec.for_pool(pool).and_then(|own| sandbox(&own));
+        let image = image.filter(|image| !images.contains(image));
+        images.extend(image);
+    }
     if output.format == Format::Table {
         return images.iter().try_for_each(|image| line(image));
     }

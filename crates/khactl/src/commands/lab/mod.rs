@@ -67,7 +67,7 @@ fn up(args: &LabUpArgs, output: Output) -> Result<(), Failure> {
     if args.idle {
         return line("the hosts are up and their agents are idle");
     }
-    cluster::form(&lab)?;
+    cluster::form(&lab, None)?;
     line(&cluster::how_to_use(&lab))
 }
 

@@ -11,6 +11,23 @@ pub(super) const PROTECTION: &str = "    # Reserve memory and CPU for the system
     protectHosts: true
 ";
 
+/// The lines under `addons` that 0.3.0 did not generate.
+pub(super) const METRICS_SERVER: &str = "    # For `kubectl top` and autoscaling.
+    metricsServer: {}
+";
+
+/// The lines under `controlPlane` that 0.3.0 did not generate.
+pub(super) const REQUEST_LIMIT: &str =
+    "    # Lets the controller manager take a lost node's Pods out of many Services at once.
+    controllerManager:
+      extraArgs: {kube-api-qps: \"200\", kube-api-burst: \"300\"}
+";
+
+/// Further lines that 0.3.0 did not generate.
+pub(super) const STANDARD_PATHS: &str = "    # Use containerd's drop-ins in /etc/containerd/conf.d, and chained plug-ins in /etc/cni/net.d.
+    containerd: {standardPaths: true}
+";
+
 /// A stored node bundle of this version, or the path for a new one.
 pub(super) fn choose(store: &Path, stored: &[Imported], kubernetes: &str) -> Bundle {
     let usual = store.join(node::directory_name(kubernetes));
@@ -40,7 +57,7 @@ pub(super) fn render(kubernetes: &str, bundle: &str) -> String {
     controlPlane: schedulable
     # The built-in network enforces no NetworkPolicy. With none, you install a network plug-in.
     network: builtin
-{PROTECTION}"
+{PROTECTION}{STANDARD_PATHS}"
     )
 }
 
@@ -95,6 +112,7 @@ mod tests {
         );
 
         assert_eq!(nodes.protect_hosts, Some(true));
+        assert!(spec.addons.metrics_server.is_some());
 
         let rerun = |active: &ValidSpec| {
             let mut rerun = generated(None, None).unwrap();
@@ -102,7 +120,10 @@ mod tests {
             ClusterSpec::parse(&rerun.yaml).unwrap().to_yaml()
         };
         let released = generated(None, None).unwrap().yaml.replace(PROTECTION, "");
-        let released = ClusterSpec::parse(&released).unwrap();
+        let released = released.replace(STANDARD_PATHS, "");
+        assert!(released.contains(REQUEST_LIMIT));
+        let released = released.replace(REQUEST_LIMIT, "");
+        let released = ClusterSpec::parse(&released.replace(METRICS_SERVER, "")).unwrap();
         assert_eq!(rerun(&spec), spec.to_yaml());
         assert_eq!(rerun(&released), released.to_yaml());
 

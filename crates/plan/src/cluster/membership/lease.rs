@@ -1,4 +1,4 @@
-//! Joining and leaving the VIP's lease, by the rules M1 to M3 of docs/lease.md.
+//! Joining and leaving the VIP's lease, by the rules M1 to M3 of docs/internals/lease.md.
 
 use khactl_model::command::Command;
 use khactl_model::facts::HostReport;
@@ -11,7 +11,7 @@ use crate::cluster::step::Step;
 use crate::effect::Effect;
 use crate::failover::lease_profile::would_find_majority;
 
-/// S of docs/lease.md: T_MAX * (1 + 2 * RHO) + 1 ms, with T_MAX 2,000 ms and RHO 2 %. After that long
+/// S of docs/internals/lease.md: T_MAX * (1 + 2 * RHO) + 1 ms, with T_MAX 2,000 ms and RHO 2 %. After that long
 /// no lease granted under an older epoch can still run, by any clock.
 pub const LEASE_S_MS: u64 = 2_081;
 

@@ -130,7 +130,8 @@ pub struct Ingress {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct IngressPort {
-    pub(super) port: u16,
+    /// The API does not validate its range.
+    pub(super) port: i32,
     pub(super) protocol: String,
 }
 

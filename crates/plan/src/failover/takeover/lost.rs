@@ -1,5 +1,5 @@
 //! The Lease of a lost host. Its process cannot be observed, but its khavip kills the process when no majority of the VIP lease has
-//! answered within the fence timeout (docs/fence.md). A member that received no request has sent no answer. So the process is dead once
+//! answered within the fence timeout (docs/internals/fence.md). A member that received no request has sent no answer. So the process is dead once
 //! so many members have received nothing from that khavip, for that long, that the rest are not a majority.
 //!
 //! A khad that does not report proves nothing: khavip and the component keep running without it.

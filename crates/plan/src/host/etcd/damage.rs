@@ -149,7 +149,7 @@ fn mismatch(cx: &Cx<'_>) -> Problem {
         subject: String::new(),
         text: "etcd does not start, because its data differs from that of another member; either one may be corrupt".to_owned(),
         advice: "keep this host's data: the leader compares all members, and repairs the one that differs from a majority. See \
-            docs/repair.md, Members that differ".to_owned(),
+            docs/recovering/repair.md, Members that differ".to_owned(),
     }
 }
 

@@ -37,7 +37,7 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
                     ""
                 };
                 let advice = format!(
-                    "fix the cause, then run `khactl operation resume {id}`{replace}; see docs/upgrades.md"
+                    "fix the cause, then run `khactl operation resume {id}`{replace}; see docs/operating/upgrades.md"
                 );
                 Problem { subject: record.kind.as_str().to_owned(), ..found(codes::OPERATION_HALTED, text, advice) }
             }));

@@ -70,11 +70,13 @@ pub(super) fn add(
     status: &mut ClusterStatus,
 ) -> Coverage {
     let (mut found, mut hidden_hosts) = (paths.problems, BTreeSet::new());
+    found.extend(view.mass_loss_problem());
     let lacks_objects = view.facts.objects.is_none();
     if !view.is_settled() || lacks_objects {
         hidden_hosts.insert(String::new());
     }
-    if view.is_settled() && view.facts.config.is_none() {
+    found.extend(super::pools::problems(view, spec));
+    if view.is_settled() && view.facts.configs.base.is_none() {
         found.push(problem(
             codes::NODE_STATUS_NO_BUNDLE,
             "",
@@ -98,8 +100,12 @@ pub(super) fn add(
         if is_lost_member || matches!(phase, Phase::Joining | Phase::Rebooting) {
             continue;
         }
+        if view.state.nodes.fencing.confirmed(name).is_none() {
+            found.extend(view.lost_problem(name, record));
+        }
         if let Some(report) = view.facts.report(name, view.boot_ms) {
             found.extend(of_report(name, report, view.wall_ms));
+            found.extend(ignores_pulls(view, spec, name, report));
             found.extend((phase == Phase::NotReady).then(|| not_ready(view, spec, name, report)));
         } else if phase == Phase::Silent {
             let advice = format!(
@@ -196,8 +202,28 @@ fn of_report(name: &str, report: &NodeReport, wall_ms: i64) -> Vec<Problem> {
     found
 }
 
+fn ignores_pulls(
+    view: &NodesView<'_>,
+    spec: &NodesSpec,
+    name: &str,
+    report: &NodeReport,
+) -> Option<Problem> {
+    let is_set = !spec.registries.is_empty() || spec.proxy.is_some();
+    (is_set && !report.applies_pulls && has_kubelet(view.spec, view.state, name)).then(|| {
+        problem(
+            codes::NODE_STATUS_IGNORES_PULLS,
+            name,
+            format!(
+                "its node agent runs {}, which ignores spec.nodes.registries and spec.nodes.proxy",
+                field(&report.version)
+            ),
+            "upgrade the khactl package there",
+        )
+    })
+}
+
 /// A node may use only the codes of nodes: decisions about etcd's data depend on others, and each code is a metric series.
-fn reported(name: &str, own: &Problem) -> Problem {
+pub(super) fn reported(name: &str, own: &Problem) -> Problem {
     let printable = |text: &str| text.replace(char::is_control, " ");
     let (code, subject) = if is_node_code(&own.code) {
         (own.code.as_str(), own.subject.clone())

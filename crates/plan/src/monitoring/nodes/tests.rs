@@ -1,3 +1,4 @@
+mod lost;
 mod paths;
 
 use khactl_errors::codes;
@@ -34,7 +35,7 @@ impl World {
             state: ClusterState::default(),
             facts: NodeFacts {
                 since_ms: 1,
-                config: Some(config),
+                configs: Some(config).into(),
                 ..NodeFacts::default()
             },
         };
@@ -174,6 +175,21 @@ fn check(change: impl FnOnce(&mut World), state: &str, expected: &[&str]) {
 }
 
 #[test]
+fn an_agent_that_ignores_registries_or_the_proxy_is_reported() {
+    for settings in [
+        "controlPlane: none, registries: {a: {mirrors: ['https://m']}}",
+        "controlPlane: none, proxy: {https: 'http://p'}",
+    ] {
+        let mut world = World::new(settings, 1);
+        // cp1 runs no kubelet, so its agent's age does not matter.
+        world.facts.objects.as_mut().unwrap().remove("cp1");
+        assert_eq!(world.codes(), [codes::NODE_STATUS_IGNORES_PULLS]);
+        world.report().applies_pulls = true;
+        assert!(world.codes().is_empty());
+    }
+}
+
+#[test]
 fn each_fault_of_a_node_has_its_state_and_problem() {
     check(|_| {}, "ready", &[]);
     check(
@@ -202,7 +218,7 @@ fn each_fault_of_a_node_has_its_state_and_problem() {
         &[codes::NODE_STATUS_AGENT_TOO_OLD],
     );
     check(
-        |w| w.facts.config = None,
+        |w| w.facts.configs.base = None,
         "ready",
         &[codes::NODE_STATUS_NO_BUNDLE],
     );
@@ -308,6 +324,19 @@ fn every_problem_of_a_nodes_host_reaches_the_status_under_its_own_code() {
         world.report().problems = vec![problem(entry.code, "")];
         assert_eq!(world.codes(), [entry.code]);
     }
+}
+
+#[test]
+fn the_same_advisory_of_many_nodes_is_shown_once() {
+    let mut world = World::new("", 3);
+    for (report, _) in world.facts.reports.values_mut() {
+        report.advisories = vec![problem(codes::NODE_HOST_POD_OUTSIDE_RANGE, "")];
+    }
+    let status = world.status().0;
+    let mut shown = status.advisories;
+    shown.retain(|found| found.code == codes::NODE_HOST_POD_OUTSIDE_RANGE);
+    assert_eq!((shown.len(), status.problems.len()), (1, 0));
+    assert!(shown[0].text.ends_with("other nodes)"), "{shown:?}");
 }
 
 #[test]

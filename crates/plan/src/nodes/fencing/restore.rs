@@ -13,7 +13,9 @@ impl<'a> View<'a> {
         let has_caught_up = |name: &str| {
             self.report(name).is_some_and(|report| {
                 let follows = report.healthy && leases.is_renewed(name) && !fencing.stops(name);
-                report.stopped || report.awaits_consent || follows
+                // A node that has fallen silent may have started its kubelet since its last report.
+                let is_empty = (report.stopped || report.awaits_consent) && self.is_alive(name);
+                is_empty || follows
             })
         };
         let names = self.state.nodes.records.keys().map(String::as_str);

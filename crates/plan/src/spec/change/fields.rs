@@ -24,6 +24,10 @@ pub(super) fn fields(spec: &ValidSpec) -> BTreeMap<String, String> {
             serde_json::json!(spec.api_server_args());
     }
     collect("", &tree, &mut found);
+    // A pool need not have any field.
+    for pool in spec.pool_names() {
+        found.insert(format!("spec.nodes.pools.{pool}"), "defined".to_owned());
+    }
     found
 }
 

@@ -13,7 +13,7 @@ pub struct ChangeRefusal {
 }
 
 /// Fields, with their subfields, that take effect without a restart. Every lease proposal carries the lease time, so hosts may briefly
-/// disagree on it (docs/lease.md, A5, P5). The same is true of the VIPs, because one lease covers whichever addresses its holder has.
+/// disagree on it (docs/internals/lease.md, A5, P5). The same is true of the VIPs, because one lease covers whichever addresses its holder has.
 const LIVE: &[&str] = &[
     "spec.vip.mode",
     "spec.vip.addresses",
@@ -23,6 +23,7 @@ const LIVE: &[&str] = &[
     "spec.vip.failback",
     "spec.vip.onAcquire",
     "spec.vip.track",
+    "spec.vip.servicePorts",
     "spec.balancer.method",
     "spec.balancer.weights",
     "spec.balancer.health",

@@ -36,6 +36,12 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
             ManifestCommand::SetPaused { .. } => level_2("pausing a manifest set"),
             ManifestCommand::Release { .. } => level_2("keeping the objects of a deleted set"),
         },
+        Command::Nodes(khactl_model::state::NodeCommand::Pool(_)) => {
+            Some(Requirement::new(3, "node pools"))
+        }
+        Command::Nodes(khactl_model::state::NodeCommand::Fence(_)) => {
+            Some(Requirement::new(3, "fencing a node"))
+        }
         Command::Nodes(_) => level_2("managing nodes, reboots or maintenance"),
         Command::AddToken(token) if token.role == Role::Node => level_2("a node token"),
         Command::RecordOrigin { tokens, .. }

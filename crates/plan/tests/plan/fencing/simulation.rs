@@ -123,7 +123,8 @@ impl World {
     }
 
     fn schedule(&mut self, index: usize, task: Task) {
-        let limit_s = if self.one_in(12) { 300 } else { 3 };
+        let stalls = self.leader.now_ms < FAULTY_S * 1_000 && self.one_in(12);
+        let limit_s = if stalls { 300 } else { 3 };
         let due_ms = self.leader.now_ms + self.below(limit_s) * 1_000;
         self.tasks.push((due_ms, index, task));
     }
@@ -161,9 +162,10 @@ impl World {
             self.backup = is_steady.then_some(self.etcd);
             return;
         };
-        // The documented limit: a node that has returned from a fence must hear of the restore before it reaches the API.
+        // The documented limit: a node that has been fenced must hear of the restore before it reaches the API.
         let hears = |(name, machine): (&&str, &Machine)| {
-            machine.link == Link::Whole || !fencing.returned.contains_key(*name)
+            let was_fenced = fencing.returned.contains_key(*name) || fencing.stops(name);
+            machine.link == Link::Whole || !was_fenced
         };
         if !NAMES.iter().zip(&self.machines).all(hears) {
             return;
@@ -179,9 +181,12 @@ impl World {
         // The API servers are stopped, which ends the requests on their way.
         self.tasks
             .retain(|(_, _, task)| !matches!(task, Task::Write(..)));
-        for index in 0..NAMES.len() {
+        for (index, name) in NAMES.into_iter().enumerate() {
             self.serial += 1;
             self.etcd.nodes[index].version = self.serial;
+            let machine = &mut self.machines[index];
+            machine.desired.stop |=
+                machine.booted_ms.is_some() && self.leader.state.nodes.fencing.stops(name);
             self.machines[index].blind_until_ms = self.leader.now_ms + (3 + self.below(20)) * 1_000;
         }
     }
@@ -249,11 +254,15 @@ impl World {
             .leases
             .observe(name, Some(lease.clone()), now_ms);
         self.restored_leases.observe(name, Some(lease), now_ms);
-        if let Some(consent) = self.leader.view().consents() {
-            self.schedule(index, Task::Propose(consent));
-        }
         if !self.one_in(4) {
             return;
+        }
+        if let Some(consent) = self.leader.view().consents() {
+            self.leader.apply(consent);
+        }
+        let restore = self.leader.state.nodes.fencing.restore.as_ref();
+        if restore.is_some_and(|restore| restore.stopped.contains(name)) {
+            self.write_node(index, true, self.etcd.nodes[index].tainted);
         }
         let fencing = &self.leader.state.nodes.fencing;
         let is_stray = fencing.restore.is_none() && self.leader.view().is_alive(name);

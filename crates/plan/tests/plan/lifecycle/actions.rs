@@ -308,7 +308,7 @@ impl Fault {
                 world.stop_processes(host);
                 world.lose_agent(host);
             }
-            // Only a newer agent reports a turn that it has missed: see "Known limitations" in docs/operations.md.
+            // Only a newer agent reports a turn that it has missed: see "Known limitations" in docs/operating/operations.md.
             Self::StopAgent if may_be_lost && !is_old => world.lose_agent(host),
             Self::Downgrade if may_be_lost && cluster.plan(name(host)).outdated.is_empty() => {
                 cluster.released_agents.insert(host);

@@ -8,7 +8,7 @@ use khactl_model::status::Problem;
 use khactl_plan::nodes::fencing::{LOSS_MS, Leases, SETTLE_MS, Verdict};
 use std::collections::BTreeMap;
 
-use super::{client, next_pass, problem, propose, publish, verdict, with_view};
+use super::{client, mark, next_pass, problem, propose, publish, verdict, with_view};
 use crate::reconcile::workloads::drains::list_pods;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
@@ -83,7 +83,7 @@ pub(super) async fn settle_restores(member: &Member) {
     loop {
         let spec = next_pass(member, &mut current).await;
         let restore = member.cluster.state().nodes.fencing.restore.clone();
-        let id = restore.map(|restore| restore.id);
+        let id = restore.as_ref().map(|restore| restore.id);
         if followed != id {
             (followed, leases, caught_up_ms) = (id, Leases::default(), None);
         }
@@ -94,6 +94,19 @@ pub(super) async fn settle_restores(member: &Member) {
         let now_ms = time::boot_ms();
         if now_ms < next_ms {
             continue;
+        }
+        // One of these may boot without reaching the leader. The mark of a node with a fence is set with its taint.
+        for name in restore.iter().flat_map(|restore| &restore.stopped) {
+            if !member
+                .cluster
+                .state()
+                .nodes
+                .fencing
+                .fences
+                .contains_key(name)
+            {
+                let _retried = mark(member, name, id).await;
+            }
         }
         let (behind, waits) = with_view(member, &spec, |view| {
             let behind = view.behind_restore(&leases).into_iter().map(str::to_owned);
