@@ -12,12 +12,14 @@ use khactl_plan::nodes::fencing::gate::{Permission, is_gated, permission};
 use khactl_sys::clock::boottime;
 use tokio::time::timeout;
 
-use crate::credentials::KUBELET_PEM;
+use crate::credentials::{self, KUBELET_PEM};
 use crate::error::NodeError;
 use crate::state::{Membership, Node};
 
 /// Holds the ID of the last boot that had consent, for a khanode that restarts.
 const CONSENT: &str = "consent";
+/// The annotation with the pin of the node agent's key.
+const KEY: &str = "khactl.io/key";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORT_AFTER_MS: u64 = 10_000;
@@ -88,7 +90,8 @@ fn waiting() -> NodeError {
     )
 }
 
-/// `None` if the API does not answer, or has no such Node: the node may have been fenced and removed.
+/// `None` if the API does not answer. Also if the node may have been fenced and removed: a member refuses its key, or the Node is
+/// missing or another machine's.
 async fn is_marked(node: &Node, membership: &Membership) -> Option<bool> {
     let (desired, pem) = (&membership.desired, node.read(KUBELET_PEM).into_bytes());
     let material = TlsMaterial {
@@ -97,6 +100,10 @@ async fn is_marked(node: &Node, membership: &Membership) -> Option<bool> {
     };
     let read = own_node::read(&desired.api_server, &membership.name, &material);
     let object = timeout(API_TIMEOUT, read).await.ok()?.ok()?;
+    let key_pin = credentials::key(node).ok()?.pin().to_hex();
+    if node.contact.borrow().refused || object["metadata"]["annotations"][KEY] != key_pin {
+        return None;
+    }
     let is_unmarked = object["metadata"]["annotations"][FENCE_MARK].is_null();
     if is_unmarked {
         tracing::warn!(

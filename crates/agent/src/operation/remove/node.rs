@@ -38,6 +38,9 @@ pub(super) async fn run(
     progress.finish("check").await;
 
     let fenced = Box::pin(fence::before_removal(member, actor, name, progress)).await;
+    if fenced {
+        fence::refuse_unsettled(member, name, request.force, progress).await?;
+    }
     // The kubelet outlives its agent, so a silent node may still run Pods.
     if !fenced && !request.force && is_running(&cluster.state()) {
         pods::drain(member, actor, name, progress).await?;

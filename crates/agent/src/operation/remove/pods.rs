@@ -39,6 +39,7 @@ impl RemovalRequest {
         // A removal that is refused must evict nothing.
         self.dry_run(member, actor).await?;
         if Box::pin(fence::before_removal(member, actor, name, progress)).await {
+            fence::refuse_unsettled(member, name, self.force, progress).await?;
             progress.begin("check").await;
             return self.submit(member, actor).await;
         }

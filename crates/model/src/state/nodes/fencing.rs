@@ -133,6 +133,11 @@ impl Fencing {
         self.returned.remove(name);
     }
 
+    fn has_returned_since(&self, name: &str, data_ms: Option<i64>) -> bool {
+        let returned = self.returned.get(name);
+        returned.is_some_and(|at_ms| data_ms.is_none_or(|data_ms| data_ms <= *at_ms))
+    }
+
     fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
@@ -145,6 +150,24 @@ impl Fencing {
 }
 
 impl ClusterState {
+    /// Whether the running restore may give the node Pods that a fence has moved. It must have stopped before the API serves them.
+    pub fn restore_stops_node(&self, name: &str) -> bool {
+        let fencing = &self.nodes.fencing;
+        fencing.returned.contains_key(name)
+            && self.uncommitted_restore().is_some_and(|(_, restore)| {
+                let data_ms = restore
+                    .params
+                    .get(DATA_TIME)
+                    .and_then(|text| text.parse().ok());
+                fencing.has_returned_since(name, data_ms)
+            })
+    }
+
+    /// Whether a fence or a restore keeps the node from running anything.
+    pub fn holds_node(&self, name: &str) -> bool {
+        self.nodes.fencing.stops(name) || self.restore_stops_node(name)
+    }
+
     /// Records that etcd has the data of that time, if the time is known.
     pub(in crate::state) fn unsettle_nodes(&mut self, data_ms: Option<i64>) {
         if self.feature_level < FENCING_LEVEL || self.nodes.records.is_empty() {
@@ -153,11 +176,12 @@ impl ClusterState {
         let fencing = &mut self.nodes.fencing;
         let earlier = fencing.restore.take().map(|restore| restore.stopped);
         let mut stopped = earlier.unwrap_or_default();
-        for (name, at_ms) in &fencing.returned {
-            if data_ms.is_none_or(|data_ms| data_ms <= *at_ms) {
-                stopped.insert(name.clone());
-            }
-        }
+        let names = fencing.returned.keys();
+        stopped.extend(
+            names
+                .filter(|name| fencing.has_returned_since(name, data_ms))
+                .cloned(),
+        );
         let id = fencing.next_id();
         fencing.restore = Some(UnsettledRestore { id, stopped });
         // What a leader has read from the API is void.

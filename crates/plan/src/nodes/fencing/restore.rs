@@ -7,6 +7,15 @@ use super::{Leases, View, has_kubelet};
 pub const SETTLE_MS: u64 = 15_000;
 
 impl<'a> View<'a> {
+    /// The nodes for which a running restore waits before it replaces the data.
+    pub fn unstopped_for_restore(&self) -> Vec<&'a str> {
+        let names = self.fencing().returned.keys().map(String::as_str);
+        names
+            .filter(|name| self.state.restore_stops_node(name))
+            .filter(|name| self.fencing().confirmed(name).is_none() && !self.is_back(name))
+            .collect()
+    }
+
     /// The nodes that may still run Pods from before the restore. `leases` has only reads from after it.
     pub fn behind_restore(&self, leases: &Leases) -> Vec<&'a str> {
         let fencing = self.fencing();

@@ -162,7 +162,7 @@ impl World {
             self.backup = is_steady.then_some(self.etcd);
             return;
         };
-        // The documented limit: a node that has been fenced must hear of the restore before it reaches the API.
+        // A restore waits until the nodes that have been fenced have stopped.
         let hears = |(name, machine): (&&str, &Machine)| {
             let was_fenced = fencing.returned.contains_key(*name) || fencing.stops(name);
             machine.link == Link::Whole || !was_fenced
@@ -273,7 +273,7 @@ impl World {
                 self.schedule(index, Task::Read(fence, stale));
             }
             (_, Verdict::Due(begin)) if self.one_in(3) => {
-                self.schedule(index, Task::Begin(begin, None))
+                self.schedule(index, Task::Begin(begin, None));
             }
             (Some(Fence { id, .. }), Verdict::Refused(_)) if self.one_in(8) => {
                 let name = name.to_owned();
