@@ -5,6 +5,7 @@ mod file_checks;
 pub(crate) mod files;
 pub(crate) mod hub;
 pub(crate) mod local;
+pub(crate) mod pull_check;
 
 use khactl_errors::codes;
 

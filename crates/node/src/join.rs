@@ -92,7 +92,7 @@ pub(crate) async fn join(
             let _ = steps.send(Ok(line)).await;
         }
         let (report, Membership { name, desired, .. }) = (node.local_report(), node.current());
-        if name.is_empty() || desired.stop {
+        if name.is_empty() || desired.is_removed() {
             return Err(NodeError::new(
                 codes::NODE_HOST_JOINED,
                 CONTEXT,
@@ -125,7 +125,7 @@ pub(crate) async fn join(
 }
 
 fn is_removed(node: &Node) -> bool {
-    node.current().desired.stop || node.contact.borrow().refused
+    node.current().desired.is_removed() || node.contact.borrow().refused
 }
 
 fn awaited(report: &NodeReport) -> String {

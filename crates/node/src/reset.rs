@@ -124,7 +124,7 @@ fn check(membership: &Membership, is_member: bool) -> Result<()> {
     let readable = !membership.name.is_empty();
     // khad has made its own checks before it gave up its state.
     let former_member = readable && membership.token_id.is_none() && !is_member;
-    if membership.desired.stop || former_member {
+    if membership.desired.is_removed() || former_member {
         return Ok(());
     }
     Err(NodeError::new(
@@ -206,7 +206,9 @@ mod tests {
         assert!(check(&membership, false).is_ok(), "a former member");
         membership.token_id = Some("abcdef".into());
         assert!(check(&membership, false).is_err(), "a node");
-        membership.desired.stop = true;
+        (membership.desired.stop, membership.desired.held) = (true, true);
+        assert!(check(&membership, true).is_err());
+        membership.desired.held = false;
         assert!(check(&membership, false).is_ok(), "a stopped node");
     }
 

@@ -1,5 +1,5 @@
 ---
-# `khactl upgrade` changes two fields of the spec. With an outdated inventory, the run would install the old bundle and then fail with KHA2317.
+# `khactl upgrade` changes the spec's version and bundles. With an outdated inventory, the run would install the old bundle and then fail with KHA2317.
 - name: Read the active spec
   khactl.cluster.sh:
     cmd: khactl config show 2>/dev/null
@@ -29,3 +29,21 @@
     khactl_active_nodes: "{{ (khactl_active_spec.stdout | from_yaml).spec.nodes | default({}) }}"
     khactl_wanted: "{{ khactl_spec_whole.spec.controlPlane | default({}) }}"
   when: khactl_active_spec.rc | default(1) == 0
+
+# `khactl config apply` accepts a pool's older bundle, and would downgrade its nodes.
+- name: Refuse a pool's bundle that differs from the cluster's
+  ansible.builtin.assert:
+    that:
+      - khactl_wanted_bundle == '' or khactl_wanted_bundle == item.bundle | regex_replace('/+$', '')
+    fail_msg: >-
+      the cluster's spec has the bundle {{ item.bundle }} for pool {{ item.pool }}, and the inventory has {{ khactl_wanted_bundle }}, which could
+      downgrade its nodes. To match the cluster, set the pool's bundle to {{ item.bundle }} in the inventory, and update its source and digest.
+      To replace the bundle, use `khactl upgrade` or `khactl config apply` first. Nothing was changed.
+    quiet: true
+  vars:
+    khactl_active_pools: "{{ (khactl_active_spec.stdout | default('') | from_yaml).spec.nodes.pools | default({}) }}"
+    khactl_with_bundle: "{{ khactl_active_pools | dict2items | selectattr('value.bundle', 'defined') | list }}"
+    khactl_wanted_bundle: "{{ khactl_spec_whole.spec.nodes.pools[item.pool].bundle | default('') | regex_replace('/+$', '') }}"
+  loop: >-
+    {{ dict(khactl_with_bundle | map(attribute='key') | zip(khactl_with_bundle | map(attribute='value.bundle')))
+    | dict2items(key_name='pool', value_name='bundle') }}

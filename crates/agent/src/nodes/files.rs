@@ -24,6 +24,8 @@ use crate::state::cluster::Cluster;
 const BYTES_MAX: usize = 256 * 1024;
 /// It is constant, so that a repeated `init` or restore has the same spec.
 const FIRST_ID: &str = "initial";
+/// The end of the note about a file whose content is not the stored one.
+const DIFFERS: &str = "differs from the stored content";
 
 /// The active spec of a cluster or a backup, and the contents of its files.
 pub(crate) struct Stored {
@@ -56,13 +58,32 @@ pub(crate) fn pulls(cluster: &Cluster, state: &ClusterState, spec: &ClusterSpec)
     Some(khactl_plan::nodes::pulls(spec, &contents))
 }
 
-/// Reads the files for an `init` or a restore. `stored` is from an earlier attempt, or from the backup.
+/// Like [`pulls`], for a spec whose files may not be stored yet.
+pub(super) fn pulls_of_change(
+    cluster: &Cluster,
+    state: &ClusterState,
+    spec: &ValidSpec,
+) -> Option<Pulls> {
+    let Some(json) = spec.new_node_files() else {
+        return pulls(cluster, state, spec);
+    };
+    let contents = serde_json::from_str(&json.0).ok()?;
+    Some(khactl_plan::nodes::pulls(spec, &contents))
+}
+
+/// Reads the files for an `init` or a restore, and returns notes for the operator. `stored` is from an earlier attempt, or from the
+/// backup. `if_different` continues the note about a file with another content.
 pub(crate) fn for_new_cluster(
     context: &str,
     spec: ValidSpec,
     stored: Option<&Stored>,
-) -> Result<ValidSpec, AgentError> {
-    resolve(context, spec, stored, FIRST_ID.to_owned()).map(|(spec, _)| spec)
+    if_different: &str,
+) -> Result<(ValidSpec, Vec<String>), AgentError> {
+    let (spec, mut notes) = resolve(context, spec, stored, FIRST_ID.to_owned())?;
+    for note in notes.iter_mut().filter(|note| note.ends_with(DIFFERS)) {
+        note.push_str(if_different);
+    }
+    Ok((spec, notes))
 }
 
 /// Reads the files for a change of the spec, and returns notes for the operator. A rollback uses the stored files of its revision.
@@ -110,7 +131,7 @@ fn resolve(
                 let fault = file_checks::fault(file.kind, &text.0);
                 faults.extend(fault.map(|fault| format!("{subject} {fault}")));
                 if kept.is_some_and(|kept| *kept != text) {
-                    notes.push(format!("{subject} differs from the stored content"));
+                    notes.push(format!("{subject} {DIFFERS}"));
                 }
                 contents.insert(field, text);
             }
@@ -240,7 +261,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("password");
         std::fs::write(&path, "c4nary\r\n").unwrap();
-        let first = for_new_cluster("test", spec("a", &path), None).unwrap();
+        let (first, _) = for_new_cluster("test", spec("a", &path), None, "").unwrap();
         assert!(!format!("{first:?}{}", first.to_yaml()).contains("c4nary"));
         let stored = Stored {
             contents: serde_json::from_str(&first.new_node_files().unwrap().0).unwrap(),
@@ -255,6 +276,8 @@ mod tests {
         let (changed, notes) = apply("a").unwrap();
         assert_eq!(changed.node_files_secret().unwrap(), "file/nodes/new");
         assert!(changed.new_node_files().is_some() && notes[0].contains("differs"));
+        let (_, notes) = for_new_cluster("test", spec("a", &path), Some(&stored), ", so").unwrap();
+        assert!(notes[0].ends_with("differs from the stored content, so"));
 
         std::fs::remove_file(&path).unwrap();
         let (kept, notes) = apply("a").unwrap();
@@ -273,7 +296,7 @@ mod tests {
             ("empty", "is empty"),
             ("large", "too large"),
         ] {
-            let refused = for_new_cluster("test", spec("a", &scratch.path().join(name)), None);
+            let refused = for_new_cluster("test", spec("a", &scratch.path().join(name)), None, "");
             assert!(refused.unwrap_err().cause.contains(cause), "{name}");
         }
     }

@@ -155,6 +155,11 @@ pub(crate) async fn apply(
         Box::pin(super::pools::check_change(CONTEXT, &state, &present, &next)).await?;
         refuse_second_network(member, &present, &next).await?;
         health_check::validate_change(CONTEXT, &member.cluster, &state, &present, &next).await?;
+        if !request.skip_registry_check {
+            let check =
+                crate::nodes::pull_check::run(CONTEXT, &member.cluster, &state, &present, &next);
+            notes.extend(Box::pin(check).await?);
+        }
         if restarts {
             notes.extend(rollout::check(CONTEXT, member, &state, &next).await?);
         }

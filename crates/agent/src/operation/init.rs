@@ -76,7 +76,13 @@ pub(crate) async fn run(
     let stored = agent.member().and_then(|member| {
         crate::nodes::files::Stored::of(&member.cluster.state(), &member.cluster.sealing())
     });
-    let spec = crate::nodes::files::for_new_cluster(CONTEXT, spec, stored.as_ref())?;
+    let stays =
+        ", which stays; to replace it, run `khactl config apply -f cluster.yaml` afterwards";
+    let (spec, notes) =
+        crate::nodes::files::for_new_cluster(CONTEXT, spec, stored.as_ref(), stays)?;
+    for note in notes {
+        progress.warn("check", &note).await;
+    }
     let ca = match ca {
         Some(supplied) => Some(company_ca::for_init(agent, &spec, supplied, &progress).await?),
         None => None,

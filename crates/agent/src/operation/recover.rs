@@ -130,6 +130,25 @@ pub(crate) async fn run(
     Ok(())
 }
 
+/// A recovery removes the other members without a drain or a fence.
+fn pods_warning(cluster: &Cluster) -> Option<String> {
+    let state = cluster.state();
+    let spec = state.readable_spec()?;
+    let runs_pods = |name: &&str| {
+        *name != cluster.record.host_name
+            && khactl_plan::nodes::has_kubelet(&spec, &state, name)
+            && state.nodes.fencing.confirmed(name).is_none()
+    };
+    let members = state.hosts.keys().map(String::as_str);
+    let others: Vec<&str> = members.filter(runs_pods).collect();
+    (!others.is_empty()).then(|| {
+        format!(
+            "Kubernetes will replace the Pods of {}, so stateful Pods may run twice unless those hosts are powered off",
+            others.join(", ")
+        )
+    })
+}
+
 /// Makes this host the only Raft member, and returns the operation's ID.
 async fn become_sole_member(
     agent: &Agent,
@@ -138,6 +157,9 @@ async fn become_sole_member(
     progress: &Progress<'_>,
 ) -> Result<u64, AgentError> {
     progress.begin("check").await;
+    if let Some(warning) = pods_warning(&member.cluster) {
+        progress.warn("check", &warning).await;
+    }
     let entry = Entry {
         actor: actor.to_owned(),
         at_ms: time::wall_ms(),

@@ -6,6 +6,7 @@
 //! ```
 
 mod clean;
+mod node_changes;
 mod running;
 
 use khactl_backup::{Ancestry, Directory, Keys, Point, S3Credentials};

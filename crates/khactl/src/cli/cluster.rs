@@ -91,6 +91,9 @@ pub enum ConfigCommand {
         /// The spec file, or - for standard input
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
+        /// Do not try the nodes' changed registries and proxy from this member
+        #[arg(long)]
+        skip_registry_check: bool,
         /// Validate the spec and show the changes without applying them
         #[arg(long)]
         dry_run: bool,

@@ -74,13 +74,18 @@ pub(super) async fn run(
             let request = of_file(file, Mode::Compare)?;
             send(agent, request, output).await
         }
-        ConfigCommand::Apply { file, dry_run } => {
+        ConfigCommand::Apply {
+            file,
+            skip_registry_check,
+            dry_run,
+        } => {
             let mode = if *dry_run {
                 Mode::Rehearse
             } else {
                 Mode::Apply
             };
-            let request = of_file(file, mode)?;
+            let mut request = of_file(file, mode)?;
+            request.skip_registry_check = *skip_registry_check;
             send(agent, request, output).await
         }
         ConfigCommand::Rollback { revision } => rollback(agent, *revision, output).await,
@@ -104,6 +109,7 @@ fn of_file(path: &Path, mode: Mode) -> Result<ApplyConfigRequest, Failure> {
         spec_yaml,
         file,
         based_on: 0,
+        skip_registry_check: false,
     })
 }
 
@@ -177,6 +183,8 @@ async fn rollback(agent: &Agent, revision: u64, output: Output) -> Result<(), Fa
         spec_yaml: with_present_bundle(&spec.yaml, &present.yaml).unwrap_or(spec.yaml),
         file: format!("revision {revision}"),
         based_on: present.revision,
+        // A rollback must work while a registry or the proxy is down.
+        skip_registry_check: true,
     };
     send(agent, request, output).await
 }

@@ -48,10 +48,19 @@ pub struct Desired {
     pub gate: Option<Gate>,
     /// The node is fenced or being removed, and stops its kubelet and containers.
     pub stop: bool,
+    /// `stop` is temporary: the node remains in its cluster.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
     /// Changes when etcd is restored in place, which restarts the kubelet.
     pub last_restore: Option<u64>,
     /// `spec.repair.automatic`, from feature level 3: khanode may rebuild containerd's state by itself.
     pub automatic_repair: bool,
+}
+
+impl Desired {
+    pub fn is_removed(&self) -> bool {
+        self.stop && !self.held
+    }
 }
 
 /// Keeps a fenced node that boots from starting Pods that have moved.

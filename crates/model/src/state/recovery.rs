@@ -36,6 +36,8 @@ impl ClusterState {
         for other in others {
             self.forget_host(&other, at_ms);
         }
+        // The survivor may lack a fence, or the deletion of its Pods.
+        self.unsettle_nodes(None);
         let operation = self.start_operation(entry, OperationKind::Recover, &name);
         for (known, other) in &mut self.operations {
             if *known != operation && other.state == OperationState::Running {

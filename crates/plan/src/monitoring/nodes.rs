@@ -124,7 +124,7 @@ impl NodesView<'_> {
         {
             return Phase::Removing;
         }
-        if state.nodes.fencing.stops(name) {
+        if state.holds_node(name) {
             return Phase::Fenced;
         }
         if state.nodes.maintenance.contains_key(name) {

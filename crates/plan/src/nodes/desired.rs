@@ -157,7 +157,8 @@ impl Common {
         desired.config = desired.config.filter(|_| own.has_kubelet);
         desired.switch = own.switch && desired.config.is_some();
         desired.reboot_from.clone_from(&own.reboot_from);
-        desired.stop = own.stop;
+        desired.stop = own.stop || own.held;
+        desired.held = own.held && !own.stop;
         desired.gate.clone_from(&own.gate);
         if let Some(network) = &mut desired.network {
             network.ranges.clone_from(&own.ranges);
@@ -204,6 +205,7 @@ pub struct Assignment {
     switch: bool,
     reboot_from: Option<String>,
     stop: bool,
+    held: bool,
     gate: Option<khactl_model::nodes::Gate>,
 }
 
@@ -240,7 +242,8 @@ impl Assignment {
                 .reboot_from(name)
                 .filter(|_| member.is_none())
                 .map(str::to_owned),
-            stop: record.is_some_and(|node| node.stopping) || state.nodes.fencing.stops(name),
+            stop: record.is_some_and(|node| node.stopping),
+            held: state.holds_node(name),
             gate: super::fencing::gate::of(spec, state, name).filter(|_| without_kubelet.is_none()),
         }
     }

@@ -38,6 +38,9 @@ pub(super) static TABLE: Table = Table {
         StepDef::new("present", present)
             .reversible()
             .journal(Journal::Never),
+        StepDef::new("nodes", |cx, _| super::fencing::nodes_stopped(cx))
+            .reversible()
+            .journal(Journal::Never),
         StepDef::new(STOP, |cx, run| unless_stalled(cx, run, STOP, stop(cx), 0)).reversible(),
         StepDef::new(RestoreStep::Switch.as_str(), |_, run| {
             propose(run, RestoreStep::Switch)

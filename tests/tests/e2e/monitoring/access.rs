@@ -38,7 +38,14 @@ const FOR_USERS: [&str; 11] = [
     "Users",
 ];
 /// Joining hosts prove themselves with a token, `nodes::access` tests the node service, and the others are not on this port.
-const ELSEWHERE: [&str; 5] = ["Enrol", "NodeAgent", "NodeService", "Vip", "VipClients"];
+const ELSEWHERE: [&str; 6] = [
+    "Enrol",
+    "NodeAgent",
+    "NodeService",
+    "Vip",
+    "VipClients",
+    "VipServices",
+];
 
 /// Without a name, the caller has no certificate.
 pub(crate) fn tls(directory: &Path, name: &str) -> ClientConfig {

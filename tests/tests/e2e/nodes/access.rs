@@ -9,7 +9,7 @@ use tonic::Code;
 use crate::monitoring::access::{call_each, tls};
 
 /// These are served only on Unix sockets.
-const LOCAL: [&str; 3] = ["NodeAgent", "Vip", "VipClients"];
+const LOCAL: [&str; 4] = ["NodeAgent", "Vip", "VipClients", "VipServices"];
 
 fn identity(cluster: &Cluster, node: &str) -> ClientConfig {
     let directory = tempfile::tempdir().unwrap();

@@ -56,6 +56,7 @@ fn long_a_node_pulls_from_private_registries_through_a_proxy() {
     assert!(site.file("5001.log").contains("/v2/hub/mirrored/blobs/"));
     a_changed_password_applies(&site);
     wrong_files_are_refused(&site);
+    settings_that_fail_are_refused(&site);
     the_operators_files_apply_and_stay(&site);
 
     cluster.sh("cp1", &format!("cd /etc/khactl; rm {}", FILES.join(" ")));
@@ -73,6 +74,7 @@ fn long_a_node_pulls_from_private_registries_through_a_proxy() {
     khactl(&cluster, &format!("backup restore {archive} --yes")).ok();
     site.assert_files_are_stored("cp1", "in-place");
     cluster.host("cp1").kill().expect("a power cut");
+    a_restore_warns_about_another_spec(&site, &archive);
     cluster
         .khactl("cp2", &["backup", "restore", &archive, "--yes"])
         .ok();
@@ -257,6 +259,90 @@ fn wrong_files_are_refused(site: &Site<'_>) {
         );
         site.provide(name, name);
     }
+}
+
+fn settings_that_fail_are_refused(site: &Site<'_>) {
+    let cluster = site.cluster;
+    let history = khactl(cluster, "config history").ok();
+    let assert_refused = |outcome: Outcome, cause: &str| {
+        let refusal = outcome.refused_with("KHA4800");
+        assert!(
+            refusal.wrong.contains(cause) && !refusal.wrong.contains(CANARY),
+            "{refusal:?}"
+        );
+    };
+    for (name, wrong, cause) in [
+        (
+            "ann.password",
+            "bob.password",
+            "registry.test:5000: it rejects the login",
+        ),
+        (
+            "bob.password",
+            "ann.password",
+            "mirror.test:5001: it rejects the login",
+        ),
+        (
+            "eve.password",
+            "bob.password",
+            "the proxy rejects the login",
+        ),
+        ("ca.crt", "client.crt", "is not signed by caFile"),
+    ] {
+        site.provide(wrong, name);
+        assert_refused(site.apply("cp1", "first.test"), cause);
+        site.provide(name, name);
+    }
+    let apply = |spec: &str, flags: &str| {
+        cluster.write("cp1", SPEC, spec);
+        khactl(cluster, &format!("config apply -f {SPEC}{flags}"))
+    };
+    let spec = site.spec("first.test");
+    let closed_port = spec.replace(":3128", ":3129");
+    assert_refused(apply(&closed_port, ""), "cannot connect to the proxy");
+    apply(&closed_port, " --dry-run --skip-registry-check").ok();
+    let printed = apply(&spec.replace(":5001", ":5003"), " --dry-run").ok();
+    assert!(
+        printed.contains("mirror.test:5003 could not be checked"),
+        "{printed}"
+    );
+    // The correct settings are tried with success.
+    let printed = apply(&site.spec("second.test"), " --dry-run").ok();
+    for server in ["registry.test:5000", "mirror.test:5001"] {
+        assert!(
+            !printed.contains(&format!("{server} could not")),
+            "{printed}"
+        );
+    }
+    assert_eq!(khactl(cluster, "config history").ok(), history);
+}
+
+/// Without `--yes`, a restore stops after its warnings.
+fn a_restore_warns_about_another_spec(site: &Site<'_>, archive: &str) {
+    let cluster = site.cluster;
+    let assert_warns = |spec: &str, parts: &[&str]| {
+        cluster.write("cp2", SPEC, spec);
+        let script = format!("khactl backup restore {archive} -f {SPEC} </dev/null 2>&1 || true");
+        let printed = cluster.sh("cp2", &script);
+        assert!(
+            parts.iter().all(|part| printed.contains(part)) && !printed.contains(CANARY),
+            "{printed}"
+        );
+    };
+    assert_warns(
+        &spec_with(cluster, ", containerd: {standardPaths: true}"),
+        &[
+            "drops spec.nodes.proxy",
+            "loses the stored content",
+            "are drained",
+        ],
+    );
+    cluster.write("cp2", "ann.password", "c4nary-outdated");
+    assert_warns(
+        &site.spec("rotated"),
+        &["ann.password differs from the stored content"],
+    );
+    cluster.sh("cp2", "rm /etc/khactl/ann.password");
 }
 
 fn the_operators_files_apply_and_stay(site: &Site<'_>) {

@@ -161,7 +161,14 @@ async fn create(
     warn_of_older_etcd(&verified, &spec, progress).await;
     if !request.spec_yaml.is_empty() {
         let stored = crate::nodes::files::Stored::of(&backup.state, &backup.sealing);
-        spec = crate::nodes::files::for_new_cluster(CONTEXT, spec, stored.as_ref())?;
+        let replaces = " and replaces it; to keep the backup's content, move the file away";
+        let mut notes;
+        (spec, notes) =
+            crate::nodes::files::for_new_cluster(CONTEXT, spec, stored.as_ref(), replaces)?;
+        notes.extend(super::node_changes::warning(&backup.state, &spec));
+        for note in notes {
+            progress.warn(VERIFY, &note).await;
+        }
         preflight::spec_files::refuse_in_restore(CONTEXT, &agent.config, &files_in(backup), &spec)?;
     }
     let tools = Prepared::check(agent, &spec, &verified.data).await?;
@@ -201,6 +208,11 @@ async fn create(
         if spec.nodes.is_some() {
             progress.warn(VERIFY, &warning).await;
         }
+    }
+    if !seed.nodes.is_empty() {
+        let text = "a stateful Pod that has moved since the backup, for example after a fence, returns to its former node while its \
+                    successor still runs, so it may run twice; power off such former nodes first, and start them last";
+        progress.warn(VERIFY, text).await;
     }
     for warning in interrupted(&backup.state, &spec, seed.rotation.as_ref()) {
         progress.warn(VERIFY, &warning).await;

@@ -13,15 +13,16 @@ const FOR_HTTPS: [&str; 3] = ["HTTPS_PROXY", "ALL_PROXY", "HTTP_PROXY"];
 const NODES: &str = "\n  nodes:\n";
 
 impl NewSpec {
-    /// Does nothing if the `active` spec has no proxy, so that `init` resumes what was begun without one.
+    /// If there is an `active` spec, its proxy applies instead, so that `init` resumes from any shell.
     pub(in crate::commands) fn add_shell_proxy(&mut self, active: Option<&str>) {
         let active = active.and_then(|yaml| ClusterSpec::parse_stored(yaml).ok());
-        let lacks_proxy =
-            active.is_some_and(|spec| spec.nodes.iter().all(|one| one.proxy.is_none()));
-        if self.node_bundle.is_none() || lacks_proxy {
+        if self.node_bundle.is_none() {
             return;
         }
-        let proxy = of(|name| std::env::var(name).ok());
+        let proxy = match active {
+            Some(spec) => of_spec(&spec),
+            None => of(|name| std::env::var(name).ok()),
+        };
         self.yaml = self
             .yaml
             .replacen(NODES, &format!("{NODES}{}", proxy.yaml), 1);
@@ -38,6 +39,15 @@ struct Proxy {
     yaml: String,
     /// What the operator has to set. It never repeats a variable's value.
     warning: Option<&'static str>,
+}
+
+fn of_spec(spec: &ClusterSpec) -> Proxy {
+    let section = spec.nodes.as_ref().and_then(|nodes| nodes.proxy.as_ref());
+    let yaml = section.map(|proxy| format!("    proxy: {}\n", serde_json::json!(proxy)));
+    Proxy {
+        yaml: yaml.unwrap_or_default(),
+        warning: None,
+    }
 }
 
 fn of(variable: impl Fn(&str) -> Option<String>) -> Proxy {
@@ -104,6 +114,20 @@ mod tests {
         let proxy = with(&[("http_proxy", "p:3128"), ("NO_PROXY", ".a, <local>,,::1")]);
         let fields = "      https: \"http://p:3128\"\n      http: \"http://p:3128\"\n      noProxy: [\".a\",\"::1\"]\n";
         assert!(proxy.yaml.ends_with(fields) && proxy.warning.is_none());
+    }
+
+    #[test]
+    fn the_proxy_of_an_active_spec_is_repeated() {
+        let spec = |proxy: &str| {
+            ClusterSpec::parse(&format!(
+                "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: a}}\nspec:\n  vip: {{addresses: [10.77.0.100/24]}}\n  \
+                 controlPlane: {{kubernetesVersion: v1.34.3, bundle: /b}}{NODES}{proxy}    bundle: /n\n"
+            ))
+            .unwrap()
+        };
+        let active = spec(&with(&[("http_proxy", "p:3128"), ("NO_PROXY", "*,::1")]).yaml);
+        assert_eq!(spec(&of_spec(&active).yaml).to_yaml(), active.to_yaml());
+        assert_eq!(of_spec(&spec("")), Proxy::default());
     }
 
     #[test]
