@@ -17,7 +17,7 @@ use crate::error::NodeError;
 use crate::state::{Membership, Node};
 
 /// Holds the ID of the last boot that had consent, for a khanode that restarts.
-const CONSENT: &str = "consent";
+pub(crate) const CONSENT: &str = "consent";
 /// The annotation with the pin of the node agent's key.
 const KEY: &str = "khactl.io/key";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -7,6 +7,7 @@ use khactl_host::process::ProcessName;
 use khactl_plan::node_host::REBUILD_REQUEST;
 
 use crate::config::Config;
+use crate::consent::CONSENT;
 use crate::credentials::{AGENT_CA, AGENT_CERT, AGENT_KEY};
 use crate::error::{Context, NodeError, Result};
 use crate::state::{MEMBERSHIP, Membership, Node, PEERS, RESETTING};
@@ -32,7 +33,8 @@ const KUBELET_ENTRIES: [&str; 16] = [
     "pod_status_manager_state",
     "graceful_node_shutdown_state",
 ];
-const DATA_ENTRIES: [&str; 16] = [
+const DATA_ENTRIES: [&str; 17] = [
+    CONSENT,
     "containerd",
     "containerd.toml",
     "registries",
@@ -62,6 +64,7 @@ pub(crate) async fn run(node: &Node, force: bool, logs: bool) -> Result<Vec<Stri
             config.data(AGENT_KEY),
             config.data(AGENT_CERT),
             config.data(AGENT_CA),
+            config.data(CONSENT),
             config.marker(),
         ];
         if logs {

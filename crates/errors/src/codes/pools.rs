@@ -1,7 +1,7 @@
 //! The codes of node pools.
 
 sections! {
-    "KHA4820 to KHA4839: node pools",
+    "KHA482x: node pools",
     "See [Node pools](operating/pools.md)." {
         POOL_UNKNOWN = "KHA4820",
             "A command or a token names a pool that `spec.nodes.pools` does not have.",

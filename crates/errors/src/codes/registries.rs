@@ -4,8 +4,10 @@ sections! {
     "KHA480x: registries and proxies",
     "These codes concern [how nodes pull images](operating/registries.md)." {
         NODE_FILE_INVALID = "KHA4800",
-            "A file that `spec.nodes.registries` or `spec.nodes.proxy` names is unreadable or too large, or has the wrong content.",
-            "Put the file on the member that runs the command, or correct it. Nothing was changed.";
+            "A file that `spec.nodes.registries` or `spec.nodes.proxy` names is unreadable or too large, or has the wrong content. \
+             Or a changed registry or proxy failed its check from the member.",
+            "Put the file on the member that runs the command, or correct the file or the setting. If only the nodes can reach the \
+             proxy or the registry, pass `--skip-registry-check` to `config apply`. Nothing was changed.";
         NODE_FILES_NOT_STORED = "KHA4801",
             "The cluster no longer stores the registries' or the proxy's files of that spec revision. It keeps those of ten revisions.",
             "Put the files on a member, and run `khactl config apply` there.";
