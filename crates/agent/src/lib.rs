@@ -22,6 +22,7 @@ mod pki;
 mod status;
 mod vip;
 
+mod node_files;
 mod nodes;
 
 mod state;

@@ -1,11 +1,8 @@
 //! What the node service and the loops for nodes share.
 
 pub(crate) mod fence_command;
-mod file_checks;
-pub(crate) mod files;
 pub(crate) mod hub;
 pub(crate) mod local;
-pub(crate) mod pull_check;
 
 use khactl_errors::codes;
 

@@ -98,7 +98,7 @@ pub(crate) async fn apply(
     let is_rollback = request.based_on != 0;
     let file_notes;
     (next, file_notes) =
-        crate::nodes::files::for_change(CONTEXT, &member.cluster, &state, next, is_rollback)?;
+        crate::node_files::for_change(CONTEXT, &member.cluster, &state, next, is_rollback)?;
     let mut changes = spec_changes(&present, &next);
     refuse_weights_of_unknown_hosts(&mut changes, |host| state.hosts.contains_key(host));
     if state.nodes.records.is_empty() && state.nodes.next_bundle.is_none() {
@@ -156,8 +156,13 @@ pub(crate) async fn apply(
         refuse_second_network(member, &present, &next).await?;
         health_check::validate_change(CONTEXT, &member.cluster, &state, &present, &next).await?;
         if !request.skip_registry_check {
-            let check =
-                crate::nodes::pull_check::run(CONTEXT, &member.cluster, &state, &present, &next);
+            let check = crate::node_files::pull_check::run(
+                CONTEXT,
+                &member.cluster,
+                &state,
+                &present,
+                &next,
+            );
             notes.extend(Box::pin(check).await?);
         }
         if restarts {
@@ -165,7 +170,7 @@ pub(crate) async fn apply(
         }
     }
     let revision = if mode == Mode::Apply && !changes.is_empty() {
-        Box::pin(crate::nodes::files::store(&member.cluster, actor, &next))
+        Box::pin(crate::node_files::store(&member.cluster, actor, &next))
             .await
             .map_err(|rejected| rejected.with_context(CONTEXT))?;
         let (based_on, yaml) = (revision, next.to_yaml());
@@ -190,7 +195,7 @@ pub(crate) async fn apply(
             .propose(actor, command)
             .await
             .map_err(|rejected| rejected.with_context(CONTEXT))?;
-        let pruning = crate::nodes::files::prune(&member.cluster, actor, &state, &next);
+        let pruning = crate::node_files::prune(&member.cluster, actor, &state, &next);
         Box::pin(pruning).await;
         let paths: Vec<_> = changes.iter().map(|change| change.path.as_str()).collect();
         tracing::info!(revision = number, actor, changed = ?paths, "the spec was changed");

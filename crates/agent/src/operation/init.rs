@@ -74,12 +74,11 @@ pub(crate) async fn run(
     let import = Import::read(agent, request, &params, &spec)?;
     let spec = import.as_ref().map_or(spec, |import| import.spec().clone());
     let stored = agent.member().and_then(|member| {
-        crate::nodes::files::Stored::of(&member.cluster.state(), &member.cluster.sealing())
+        crate::node_files::Stored::of(&member.cluster.state(), &member.cluster.sealing())
     });
     let stays =
         ", which stays; to replace it, run `khactl config apply -f cluster.yaml` afterwards";
-    let (spec, notes) =
-        crate::nodes::files::for_new_cluster(CONTEXT, spec, stored.as_ref(), stays)?;
+    let (spec, notes) = crate::node_files::for_new_cluster(CONTEXT, spec, stored.as_ref(), stays)?;
     for note in notes {
         progress.warn("check", &note).await;
     }

@@ -97,7 +97,7 @@ async fn publish(member: &Member, hub: &Hub) {
         {
             configs = bundle::nodes::Found::of(&spec).await.configs(&spec);
             snapshot = Some(Snapshot::new(&spec, &state, configs.clone()));
-            let pulls = crate::nodes::files::pulls(&member.cluster, &state, &spec);
+            let pulls = crate::node_files::pulls(&member.cluster, &state, &spec);
             let lost = to_reset(&spec, &state, &member.nodes.borrow(), time::boot_ms());
             snapshot = snapshot.map(|snapshot| snapshot.with_pulls(pulls).with_lost(lost));
         }

@@ -168,7 +168,7 @@ impl<'a> View<'a> {
         Some(cause.to_owned())
     }
 
-    /// `obstacle` is the result of [`crate::operation::fencing::obstacle`].
+    /// `obstacle` says why a quorum or an operation forbids it.
     pub fn automatic(&self, name: &str, leases: &Leases, obstacle: Option<String>) -> Verdict {
         if let Some(cause) = self.exemption(name).or(obstacle) {
             return Verdict::Refused(cause);

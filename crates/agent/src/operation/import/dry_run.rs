@@ -60,7 +60,7 @@ pub(crate) async fn run(
 async fn check(agent: &Agent, spec: &ValidSpec, has_files: bool) -> Result<(), AgentError> {
     spec_files::refuse_faults(CONTEXT, &agent.config, None, spec)?;
     spec_files::refuse_overrides(CONTEXT, &agent.config, None, spec)?;
-    crate::nodes::files::for_new_cluster(CONTEXT, spec.clone(), None, "")?;
+    crate::node_files::for_new_cluster(CONTEXT, spec.clone(), None, "")?;
     preflight::refuse(bundle::findings(spec, &agent.digests).await, CONTEXT)?;
     crate::bundle::nodes::check_spec(spec).await?;
     if has_files {

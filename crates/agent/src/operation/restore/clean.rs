@@ -160,11 +160,11 @@ async fn create(
     require_compatible(&verified, &spec)?;
     warn_of_older_etcd(&verified, &spec, progress).await;
     if !request.spec_yaml.is_empty() {
-        let stored = crate::nodes::files::Stored::of(&backup.state, &backup.sealing);
+        let stored = crate::node_files::Stored::of(&backup.state, &backup.sealing);
         let replaces = " and replaces it; to keep the backup's content, move the file away";
         let mut notes;
         (spec, notes) =
-            crate::nodes::files::for_new_cluster(CONTEXT, spec, stored.as_ref(), replaces)?;
+            crate::node_files::for_new_cluster(CONTEXT, spec, stored.as_ref(), replaces)?;
         notes.extend(super::node_changes::warning(&backup.state, &spec));
         for note in notes {
             progress.warn(VERIFY, &note).await;

@@ -11,7 +11,7 @@ use khactl_model::status::Problem;
 use super::{NodesView, Paths, downtime};
 use crate::nodes::lost::{Verdict, acts};
 
-/// In kubectl's notation, which is also its entry in [`MANAGED`].
+/// In kubectl's notation, which is also its entry in `MANAGED`.
 pub const NETWORK_DOWN_TAINT: &str = "khactl.io/pod-network-down:NoSchedule";
 /// The annotation that lists the labels and taints that khactl has set.
 const MANAGED: &str = "khactl.io/managed";

@@ -9,7 +9,6 @@ use khactl_model::spec::ValidSpec;
 use khactl_model::state::ClusterState;
 
 use self::request::Finding;
-use super::files;
 use crate::error::AgentError;
 use crate::state::cluster::Cluster;
 
@@ -25,7 +24,7 @@ pub(crate) async fn run(
     next: &ValidSpec,
 ) -> Result<Vec<String>, AgentError> {
     let targets_of = |spec: &ValidSpec| {
-        let pulls = files::pulls_of_change(cluster, state, spec);
+        let pulls = super::pulls_of_change(cluster, state, spec);
         targets::of(spec, &pulls.unwrap_or_default())
     };
     let (known, mut changed) = (targets_of(present), targets_of(next));

@@ -3,6 +3,9 @@
 //! The secret enters the log before the spec that names it. `ChangeFiles` would do both at once, but it starts a rollout of the
 //! control plane.
 
+mod file_checks;
+pub(crate) mod pull_check;
+
 use std::io::{self, Read as _};
 
 use khactl_errors::codes;
@@ -15,7 +18,6 @@ use khactl_model::state::ClusterState;
 use khactl_pki::SealingKey;
 use khactl_plan::spec::spec_files;
 
-use super::file_checks;
 use crate::error::AgentError;
 use crate::pki::issue;
 use crate::state::cluster::Cluster;
@@ -59,7 +61,7 @@ pub(crate) fn pulls(cluster: &Cluster, state: &ClusterState, spec: &ClusterSpec)
 }
 
 /// Like [`pulls`], for a spec whose files may not be stored yet.
-pub(super) fn pulls_of_change(
+fn pulls_of_change(
     cluster: &Cluster,
     state: &ClusterState,
     spec: &ValidSpec,
