@@ -61,11 +61,7 @@ pub(crate) fn pulls(cluster: &Cluster, state: &ClusterState, spec: &ClusterSpec)
 }
 
 /// Like [`pulls`], for a spec whose files may not be stored yet.
-fn pulls_of_change(
-    cluster: &Cluster,
-    state: &ClusterState,
-    spec: &ValidSpec,
-) -> Option<Pulls> {
+fn pulls_of_change(cluster: &Cluster, state: &ClusterState, spec: &ValidSpec) -> Option<Pulls> {
     let Some(json) = spec.new_node_files() else {
         return pulls(cluster, state, spec);
     };
