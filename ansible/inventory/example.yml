@@ -14,7 +14,7 @@ khactl_hosts:
     # One call by ssh for a task instead of five. Leave it out where sudo insists on a terminal.
     ansible_pipelining: true
     # On the machine that runs Ansible; without it the hosts must have khactl installed already.
-    khactl_package: /srv/khactl/khactl_0.3.0_amd64.deb
+    khactl_package: /srv/khactl/khactl_0.4.0_amd64.deb
     khactl_cluster_name: prod
     khactl_vip_addresses:
       - 10.77.0.100/24
@@ -31,7 +31,7 @@ khactl_hosts:
     khactl_bundle_source: /srv/khactl/v1.34.3.tar.gz
     # khactl_bundle_digest: 64 hexadecimal digits
     # Or, where the first host reaches the release sites, these in its place:
-    # khactl_etcd_version: v3.5.33
+    # khactl_etcd_version: v3.5.36
     # khactl_bundle_mirror: https://mirror.example.org
     # khactl_bundle_proxy: http://proxy.example.org:3128
     # To run Pods on these hosts. The first host downloads the node bundle, unless you set khactl_nodes_bundle_source.

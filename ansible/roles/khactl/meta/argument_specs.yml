@@ -68,7 +68,7 @@ argument_specs:
         type: str
         default: ""
         description:
-          - The etcd version, such as v3.5.33, for a bundle that one host creates from upstream releases. Only that host needs access to the Internet or
+          - The etcd version, such as v3.5.36, for a bundle that one host creates from upstream releases. Only that host needs access to the Internet or
             a mirror. Ignored if khactl_bundle_source is set.
       khactl_bundle_mirror:
         type: str
@@ -153,7 +153,7 @@ argument_specs:
       khactl_package_name: &package_name
         type: str
         default: ""
-        description: The package's name in the hosts' apt or dnf repositories. An upgrade requires a version, such as khactl=0.3.0.
+        description: The package's name in the hosts' apt or dnf repositories. An upgrade requires a version, such as khactl=0.4.0.
       khactl_firewalld_zone:
         type: str
         default: ""

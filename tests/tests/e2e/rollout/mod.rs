@@ -26,6 +26,7 @@ use inventories::but;
 use recap::{changed_nothing, shows_a_token};
 use traces::Traces;
 
+const CURRENT: &str = env!("CARGO_PKG_VERSION");
 const HOSTS: [&str; 3] = ["cp1", "cp2", "cp3"];
 /// Where the playbook installs the bundle.
 const BUNDLE: &str = "/var/lib/khactl/bundles/v1.34.3";
@@ -404,7 +405,10 @@ fn a_dead_host_is_replaced(hosts: &Hosts, older: &Path, inventory: &Path, dead: 
     upgrade::leaves_a_host_aside_that_is_no_member(hosts, inventory, dead);
     let refused = hosts.playbook("add_host", older, &[]);
     assert!(
-        refused.stdout.contains("the members run 0.3.0") && !refused.stdout.contains(INSTALLING),
+        refused
+            .stdout
+            .contains(&format!("the members run {CURRENT}"))
+            && !refused.stdout.contains(INSTALLING),
         "{refused}"
     );
     hosts.playbook("add_host", inventory, &[]).ok();

@@ -6,9 +6,9 @@ use std::path::Path;
 use khactl_tests::{Hosts, Mirror, Packages, SOON, Version, bundle_versions, until};
 use serde_json::json;
 
-use super::BUNDLE;
 use super::inventories::but;
 use super::traces::Traces;
+use super::{BUNDLE, CURRENT};
 
 const HOST: &str = "cp1";
 /// An administrator's own agent setting, as in docs/getting-started/install.md.
@@ -72,7 +72,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     let inventory = hosts.inventory(&[HOST], &vars);
     hosts.playbook("upgrade_agent", &inventory, &[]).ok();
     let kept = hosts.sh(HOST, "ls -d /opt/khactl/release/khactl-*").ok();
-    assert_eq!(kept.trim(), "/opt/khactl/release/khactl-0.3.0");
+    assert_eq!(kept.trim(), format!("/opt/khactl/release/khactl-{CURRENT}"));
     for (binary, before) in REPLACED.iter().zip(&replaced) {
         await_another(&hosts, binary, before);
     }
@@ -85,7 +85,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
         )
         .ok();
 
-    run(&hosts, &next, "0.3.0", "--remove");
+    run(&hosts, &next, CURRENT, "--remove");
     let node_agent = "pgrep -x khanode; find /etc/systemd/system -name khanode.service";
     assert_eq!(hosts.sh(HOST, node_agent).ok(), "");
     hosts.step("it is removed");
@@ -94,7 +94,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
 
     // After a reinstallation, the agent adopts the components and can reset the host.
     let khavip = pid("khavip");
-    run(&hosts, &next, "0.3.0", "");
+    run(&hosts, &next, CURRENT, "");
     let not_of_root = "find /usr/local /etc/systemd/system ! -user root";
     assert_eq!(hosts.sh(HOST, not_of_root).ok(), "", "not root's");
     hosts.await_ready(HOST, 1);
@@ -102,7 +102,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     assert_eq!(pid("khavip"), khavip, "it is the same program");
     let really = ["-e", "khactl_really=rollout"];
     hosts.playbook("reset", &inventory, &really).ok();
-    run(&hosts, &next, "0.3.0", "--remove");
+    run(&hosts, &next, CURRENT, "--remove");
     let mut left = Traces::of(&hosts, HOST).differences(&bare);
     // Directories are shared with others, or hold what stays.
     left.retain(|line| !line.starts_with("+ d ") && !STAYS.iter().any(|path| line.contains(path)));

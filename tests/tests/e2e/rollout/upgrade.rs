@@ -6,7 +6,7 @@ use khactl_tests::{Hosts, LONG, Running};
 
 use super::recap::changed_nothing;
 use super::writer::Writer;
-use super::{HOSTS, KHAVIP_LOG, await_silence, khavip_log_since};
+use super::{CURRENT, HOSTS, KHAVIP_LOG, await_silence, khavip_log_since};
 
 /// The host that is upgraded last.
 const LAST: &str = "cp3";
@@ -92,14 +92,14 @@ pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
     );
     let kept = hosts.sh("cp1", "ls /opt/khactl/release").ok();
     assert!(
-        kept.starts_with("khactl_0.3.0_") && kept.lines().count() == 1,
+        kept.starts_with(&format!("khactl_{CURRENT}_")) && kept.lines().count() == 1,
         "{kept}"
     );
 }
 
 /// A faulty agent version is fixed by installing the previous package.
 pub(crate) fn can_be_rolled_back(hosts: &Hosts, older: &Path, newer: &Path) {
-    for (inventory, version) in [(older, "0.1.0"), (newer, "0.3.0")] {
+    for (inventory, version) in [(older, "0.1.0"), (newer, CURRENT)] {
         let alone = ["--limit", LAST];
         hosts.playbook("upgrade_agent", inventory, &alone).ok();
         let installed = format!("dpkg --status khactl | grep -x 'Version: {version}'");
@@ -135,6 +135,9 @@ pub(crate) fn cannot_be_rolled_back_after_the_feature_level_is_raised(hosts: &Ho
         "{refused}"
     );
     hosts
-        .sh(LAST, "dpkg --status khactl | grep -x 'Version: 0.3.0'")
+        .sh(
+            LAST,
+            &format!("dpkg --status khactl | grep -x 'Version: {CURRENT}'"),
+        )
         .ok();
 }
