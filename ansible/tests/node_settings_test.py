@@ -115,6 +115,12 @@ class Filters(unittest.TestCase):
         own = {"spec": {"nodes": {"protectHosts": True}, "addons": {"metricsServer": {"replicas": 3}}}}
         self.assertEqual(with_kept_settings(own, kept), own)
 
+    def test_a_current_kubernetes_keeps_the_minimum_version_of_coredns(self):
+        addons = {"coredns": {"minVersion": "v1.14.7"}}
+        for version, active, expected in [("v1.34.3", addons, addons), ("v1.33.4", addons, None), ("v1.34.3", {"coredns": {}}, None)]:
+            result = with_kept_settings({"spec": {"controlPlane": {"kubernetesVersion": version}}}, kept_settings({"spec": {"addons": active}}))
+            self.assertEqual(result["spec"].get("addons"), expected)
+
 
 class Tasks(unittest.TestCase):
     """A rerun changes nothing."""

@@ -36,6 +36,8 @@ _value:
 
 Settings = Mapping[str, Any]
 
+# As DEFAULT_COREDNS_SINCE in crates/model/src/releases.rs.
+COREDNS_SINCE = 34
 # On the members. The role owns everything in it.
 DIRECTORY = "/etc/khactl/pull-files"
 FILE_FIELDS = ("caFile", "certFile", "keyFile", "passwordFile")
@@ -149,6 +151,7 @@ def kept_settings(document: Settings | None, from_backup: bool = False) -> dict[
     # Other values came from the inventory, and go when it no longer has them.
     limit = {"kube-api-qps": "200", "kube-api-burst": "300"}
     kept.update({name: value for name, value in limit.items() if str(flags.get(name)) == value})
+    kept["minVersion"] = (addons.get("coredns") or {}).get("minVersion")
     if "metricsServer" in addons:
         kept["metricsServer"] = {"enabled": (addons["metricsServer"] or {}).get("enabled", True)}
     return {name: value for name, value in kept.items() if value is not None and (name in limit or not from_backup)}
@@ -156,10 +159,14 @@ def kept_settings(document: Settings | None, from_backup: bool = False) -> dict[
 
 def with_kept_settings(document: Settings, kept: Settings) -> dict[str, Any]:
     """Adds the result of `kept_settings` where the inventory sets nothing. They come last, so that a rerun writes the same text."""
-    parents = {"protectHosts": ["nodes"], "standardPaths": ["nodes", "containerd"], "metricsServer": ["addons"]}
+    parents = {"protectHosts": ["nodes"], "standardPaths": ["nodes", "containerd"], "metricsServer": ["addons"], "minVersion": ["addons", "coredns"]}
     parents.update({flag: ["controlPlane", "controllerManager", "extraArgs"] for flag in ("kube-api-qps", "kube-api-burst")})
     result = copy.deepcopy(dict(document))
+    minor = re.match(r"v?1\.(\d+)", str((result["spec"].get("controlPlane") or {}).get("kubernetesVersion")))
     for name in sorted(kept):
+        # As in `khactl config init`, an older Kubernetes keeps kubeadm's CoreDNS.
+        if name == "minVersion" and minor and int(minor[1]) < COREDNS_SINCE:
+            continue
         section = result["spec"]
         for parent in parents[name]:
             section[parent] = section.get(parent) or {}

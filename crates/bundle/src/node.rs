@@ -7,8 +7,8 @@ use crate::{BinaryEntry, Manifest};
 pub use image::Image;
 
 /// From containerd's line with long-term support.
-pub const DEFAULT_CONTAINERD: &str = "2.3.5";
-pub const DEFAULT_RUNC: &str = "1.4.3";
+pub const DEFAULT_CONTAINERD: &str = "2.3.7";
+pub const DEFAULT_RUNC: &str = "1.4.4";
 pub const DEFAULT_CNI_PLUGINS: &str = "1.9.1";
 
 /// The kubelet and the container runtime.

@@ -701,7 +701,7 @@ fn version_and_config_init_need_no_agent() {
     for part in [
         r#"name: "kubernetes""#,
         r#"addresses: ["10.77.0.100", "fd00::100/64"]"#,
-        r#"/store/v1.34.3""#,
+        r#"/store/v1.34.13""#,
     ] {
         assert!(spec.contains(part), "{spec}");
     }

@@ -50,11 +50,47 @@ fn a_minor_version_is_resolved_and_its_images_are_listed() {
     let images = || khactl(dir, "bundle images -f spec");
     assert_eq!(
         images().unwrap(),
-        "registry.k8s.io/coredns/coredns:v1.14.2\nregistry.k8s.io/kube-proxy:v1.36.10\nregistry.k8s.io/metrics-server/metrics-server:v0.8.1\nregistry.k8s.io/pause:3.10.2\n"
+        "registry.k8s.io/coredns/coredns:v1.14.7\nregistry.k8s.io/kube-proxy:v1.36.10\nregistry.k8s.io/metrics-server/metrics-server:v0.8.1\nregistry.k8s.io/pause:3.10.2\n"
     );
     write_manifest(&dir.join("store/nodes-v1.36.10"), "v1.35.0");
     assert!(images().unwrap().ends_with("/pause:3.10.1\n"));
 
     fs::write(dir.join("spec"), spec.replace("coredns:", "cordns:")).unwrap();
     assert!(images().unwrap_err().contains("cordns"));
+}
+
+#[test]
+fn a_site_that_was_prepared_for_the_former_defaults_keeps_them() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path();
+    let generate = || khactl(dir, "config init --vip 10.77.0.100 --nodes --store store").unwrap();
+    let current = khactl::cli::DEFAULT_KUBERNETES;
+    for (directory, version) in [
+        ("source", "v1.34.3"),
+        ("source", current),
+        ("store/old", "v1.34.3"),
+        ("store/new", current),
+    ] {
+        write_manifest(&dir.join(directory), version);
+        let spec = generate();
+        assert!(
+            spec.contains(&format!("kubernetesVersion: \"{version}\"")),
+            "{directory}: {spec}"
+        );
+    }
+    let nodes = dir.join(format!("store/nodes-{current}"));
+    fs::create_dir(&nodes).unwrap();
+    for (tag, raised) in [("v1.12.1", false), ("v1.14.7", true)] {
+        let manifest = serde_json::json!({
+            "kubernetes": current, "etcd": "", "arch": khactl_bundle::host_arch(),
+            "programs": {
+                "kubelet": {"file": "kubelet", "version": current, "sha256": "0".repeat(64), "size": 0},
+                "image-coredns.tar": {
+                    "file": "image-coredns.tar", "version": format!("registry.k8s.io/coredns/coredns:{tag}"), "sha256": "0".repeat(64), "size": 0,
+                },
+            },
+        });
+        fs::write(nodes.join("manifest.json"), manifest.to_string()).unwrap();
+        assert_eq!(generate().contains("minVersion"), raised, "{tag}");
+    }
 }

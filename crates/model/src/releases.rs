@@ -4,13 +4,19 @@ use chrono::{DateTime, NaiveDate};
 
 use crate::spec::KubernetesVersion;
 
-/// The Kubernetes release of a new cluster: the one that `make test` runs.
-pub const DEFAULT_KUBERNETES: &str = "v1.34.3";
+/// The Kubernetes release of a new cluster: the newest patch release of the newest tested minor version.
+pub const DEFAULT_KUBERNETES: &str = "v1.34.13";
+/// The release that the lab and `make test` run: the newest that conda-forge has.
+pub const LAB_KUBERNETES: &str = "v1.34.3";
 /// The etcd release for [`DEFAULT_KUBERNETES`].
 pub const DEFAULT_ETCD: &str = ETCD_3_5;
+/// `spec.addons.coredns.minVersion` of a new spec. kubeadm's tags lack its security fixes.
+pub const DEFAULT_COREDNS: &str = "v1.14.7";
+/// The first minor version of Kubernetes for which khactl recommends [`DEFAULT_COREDNS`].
+pub const DEFAULT_COREDNS_SINCE: u16 = 34;
 
-const ETCD_3_5: &str = "3.5.33";
-const ETCD_3_6: &str = "3.6.14";
+const ETCD_3_5: &str = "3.5.36";
+const ETCD_3_6: &str = "3.6.17";
 const CGROUP_V2: Option<&str> = Some(
     "need cgroup v2 unless failCgroupV1 is false, and their support for containerd 1.x is deprecated",
 );
@@ -19,6 +25,8 @@ const CGROUP_V2: Option<&str> = Some(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Minor {
     pub number: u16,
+    /// The newest known patch release.
+    pub patch: u16,
     /// The day on which upstream's support ends.
     pub end_of_life: &'static str,
     /// The etcd release of a new bundle. Preflight must not warn about it.
@@ -38,24 +46,24 @@ pub struct Minor {
 /// Oldest first, without gaps.
 #[rustfmt::skip]
 pub const KUBERNETES: [Minor; 18] = [
-    Minor { number: 20, end_of_life: "2022-02-28", etcd: ETCD_3_5, coredns: "v1.8.0",  pause: "3.2",    kubeadm_api: "v1beta2", nodes: None,      tested: true },
-    Minor { number: 21, end_of_life: "2022-06-28", etcd: ETCD_3_5, coredns: "v1.8.0",  pause: "3.4.1",  kubeadm_api: "v1beta2", nodes: None,      tested: false },
-    Minor { number: 22, end_of_life: "2022-10-28", etcd: ETCD_3_5, coredns: "v1.8.4",  pause: "3.5",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
-    Minor { number: 23, end_of_life: "2023-02-28", etcd: ETCD_3_5, coredns: "v1.8.6",  pause: "3.6",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
-    Minor { number: 24, end_of_life: "2023-07-28", etcd: ETCD_3_5, coredns: "v1.8.6",  pause: "3.7",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
-    Minor { number: 25, end_of_life: "2023-10-28", etcd: ETCD_3_5, coredns: "v1.9.3",  pause: "3.8",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
-    Minor { number: 26, end_of_life: "2024-02-28", etcd: ETCD_3_5, coredns: "v1.9.3",  pause: "3.9",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
-    Minor { number: 27, end_of_life: "2024-07-16", etcd: ETCD_3_5, coredns: "v1.10.1", pause: "3.9",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
-    Minor { number: 28, end_of_life: "2024-10-22", etcd: ETCD_3_5, coredns: "v1.10.1", pause: "3.9",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
-    Minor { number: 29, end_of_life: "2025-02-28", etcd: ETCD_3_5, coredns: "v1.11.1", pause: "3.9",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
-    Minor { number: 30, end_of_life: "2025-07-15", etcd: ETCD_3_5, coredns: "v1.11.1", pause: "3.9",    kubeadm_api: "v1beta3", nodes: None,      tested: true },
-    Minor { number: 31, end_of_life: "2025-11-11", etcd: ETCD_3_5, coredns: "v1.11.3", pause: "3.10",   kubeadm_api: "v1beta4", nodes: None,      tested: true },
-    Minor { number: 32, end_of_life: "2026-02-28", etcd: ETCD_3_5, coredns: "v1.11.3", pause: "3.10",   kubeadm_api: "v1beta4", nodes: None,      tested: true },
-    Minor { number: 33, end_of_life: "2026-06-28", etcd: ETCD_3_5, coredns: "v1.12.0", pause: "3.10",   kubeadm_api: "v1beta4", nodes: None,      tested: true },
-    Minor { number: 34, end_of_life: "2026-10-27", etcd: ETCD_3_5, coredns: "v1.12.1", pause: "3.10.1", kubeadm_api: "v1beta4", nodes: None,      tested: true },
-    Minor { number: 35, end_of_life: "2027-02-28", etcd: ETCD_3_6, coredns: "v1.13.1", pause: "3.10.1", kubeadm_api: "v1beta4", nodes: CGROUP_V2, tested: false },
-    Minor { number: 36, end_of_life: "2027-06-28", etcd: ETCD_3_6, coredns: "v1.14.2", pause: "3.10.2", kubeadm_api: "v1beta4", nodes: CGROUP_V2, tested: false },
-    Minor { number: 37, end_of_life: "2027-10-28", etcd: ETCD_3_6, coredns: "v1.14.6", pause: "3.10.2", kubeadm_api: "v1beta4", nodes: CGROUP_V2, tested: false },
+    Minor { number: 20, patch: 15, end_of_life: "2022-02-28", etcd: ETCD_3_5, coredns: "v1.8.0",  pause: "3.2",    kubeadm_api: "v1beta2", nodes: None,      tested: true },
+    Minor { number: 21, patch: 14, end_of_life: "2022-06-28", etcd: ETCD_3_5, coredns: "v1.8.0",  pause: "3.4.1",  kubeadm_api: "v1beta2", nodes: None,      tested: false },
+    Minor { number: 22, patch: 17, end_of_life: "2022-10-28", etcd: ETCD_3_5, coredns: "v1.8.4",  pause: "3.5",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
+    Minor { number: 23, patch: 17, end_of_life: "2023-02-28", etcd: ETCD_3_5, coredns: "v1.8.6",  pause: "3.6",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
+    Minor { number: 24, patch: 17, end_of_life: "2023-07-28", etcd: ETCD_3_5, coredns: "v1.8.6",  pause: "3.7",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
+    Minor { number: 25, patch: 16, end_of_life: "2023-10-28", etcd: ETCD_3_5, coredns: "v1.9.3",  pause: "3.8",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
+    Minor { number: 26, patch: 15, end_of_life: "2024-02-28", etcd: ETCD_3_5, coredns: "v1.9.3",  pause: "3.9",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
+    Minor { number: 27, patch: 16, end_of_life: "2024-07-16", etcd: ETCD_3_5, coredns: "v1.10.1", pause: "3.9",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
+    Minor { number: 28, patch: 15, end_of_life: "2024-10-22", etcd: ETCD_3_5, coredns: "v1.10.1", pause: "3.9",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
+    Minor { number: 29, patch: 15, end_of_life: "2025-02-28", etcd: ETCD_3_5, coredns: "v1.11.1", pause: "3.9",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
+    Minor { number: 30, patch: 14, end_of_life: "2025-07-15", etcd: ETCD_3_5, coredns: "v1.11.1", pause: "3.9",    kubeadm_api: "v1beta3", nodes: None,      tested: true },
+    Minor { number: 31, patch: 14, end_of_life: "2025-11-11", etcd: ETCD_3_5, coredns: "v1.11.3", pause: "3.10",   kubeadm_api: "v1beta4", nodes: None,      tested: true },
+    Minor { number: 32, patch: 13, end_of_life: "2026-02-28", etcd: ETCD_3_5, coredns: "v1.11.3", pause: "3.10",   kubeadm_api: "v1beta4", nodes: None,      tested: true },
+    Minor { number: 33, patch: 13, end_of_life: "2026-06-28", etcd: ETCD_3_5, coredns: "v1.12.0", pause: "3.10",   kubeadm_api: "v1beta4", nodes: None,      tested: true },
+    Minor { number: 34, patch: 13, end_of_life: "2026-10-27", etcd: ETCD_3_5, coredns: "v1.12.1", pause: "3.10.1", kubeadm_api: "v1beta4", nodes: None,      tested: true },
+    Minor { number: 35, patch: 11, end_of_life: "2027-02-28", etcd: ETCD_3_6, coredns: "v1.13.1", pause: "3.10.1", kubeadm_api: "v1beta4", nodes: CGROUP_V2, tested: false },
+    Minor { number: 36, patch: 7,  end_of_life: "2027-06-28", etcd: ETCD_3_6, coredns: "v1.14.2", pause: "3.10.2", kubeadm_api: "v1beta4", nodes: CGROUP_V2, tested: false },
+    Minor { number: 37, patch: 3,  end_of_life: "2027-10-28", etcd: ETCD_3_6, coredns: "v1.14.6", pause: "3.10.2", kubeadm_api: "v1beta4", nodes: CGROUP_V2, tested: false },
 ];
 
 /// What `--kubernetes stable` means.
@@ -101,15 +109,17 @@ pub struct EtcdMinor {
     pub upgradable: u32,
     /// It is upgradable, and has none of the bugs that docs/getting-started/bundles.md lists.
     pub recommended: u32,
+    /// The newest known patch release; 0 if khactl does not track it.
+    pub newest: u32,
 }
 
 /// Oldest first. Members join as learners, which came with 3.4.
 #[rustfmt::skip]
 pub const ETCD: [EtcdMinor; 4] = [
-    EtcdMinor { number: 4, consistent: 0, watch_progress: 31, upgradable: 0,  recommended: 0 },
-    EtcdMinor { number: 5, consistent: 3, watch_progress: 13, upgradable: 32, recommended: 33 },
-    EtcdMinor { number: 6, consistent: 0, watch_progress: 0,  upgradable: 11, recommended: 14 },
-    EtcdMinor { number: 7, consistent: 0, watch_progress: 0,  upgradable: 0,  recommended: 1 },
+    EtcdMinor { number: 4, consistent: 0, watch_progress: 31, upgradable: 0,  recommended: 0,  newest: 0 },
+    EtcdMinor { number: 5, consistent: 3, watch_progress: 13, upgradable: 32, recommended: 33, newest: 36 },
+    EtcdMinor { number: 6, consistent: 0, watch_progress: 0,  upgradable: 11, recommended: 14, newest: 17 },
+    EtcdMinor { number: 7, consistent: 0, watch_progress: 0,  upgradable: 0,  recommended: 1,  newest: 4 },
 ];
 
 impl EtcdMinor {
@@ -136,6 +146,13 @@ mod tests {
             Some(default)
         );
         assert_eq!(default.etcd, DEFAULT_ETCD);
+        assert_eq!(
+            DEFAULT_KUBERNETES,
+            format!("v1.{}.{}", default.number, default.patch)
+        );
+        assert_eq!(Minor::nearest_to(LAB_KUBERNETES), default);
+        let newest = ETCD.map(|row| format!("3.{}.{}", row.number, row.newest));
+        assert_eq!(newest[1..3], [ETCD_3_5, ETCD_3_6]);
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub struct ConfigInitArgs {
 }
 
 /// The settings of a generated spec, apart from its VIPs.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct NewSpecArgs {
     /// The cluster's name
     #[arg(long, value_name = "NAME", default_value = "kubernetes")]
@@ -30,9 +30,9 @@ pub struct NewSpecArgs {
     /// Use a routed VIP, which may be outside the hosts' networks; their routing daemons must announce it
     #[arg(long)]
     pub routed: bool,
-    /// A Kubernetes release, a minor version such as v1.37, or `stable`; the default is tested, but past its end of life
-    #[arg(long, value_name = "VERSION", default_value = DEFAULT_KUBERNETES, value_parser = kubernetes)]
-    pub kubernetes: String,
+    /// A Kubernetes release, a minor version such as v1.37, or `stable` [default: v1.34.13, which is past its end of life]
+    #[arg(long, value_name = "VERSION", value_parser = kubernetes)]
+    pub kubernetes: Option<String>,
     /// The etcd version [default: that of a bundle in the store, or else one that fits Kubernetes]
     #[arg(long, value_name = "VERSION", value_parser = etcd)]
     pub etcd: Option<String>,
@@ -178,6 +178,12 @@ mod tests {
         ] {
             assert!(!parses(line), "{line}");
         }
+    }
+
+    #[test]
+    fn the_help_names_the_default() {
+        let help = Cli::try_parse_from(["khactl", "init", "--help"]).unwrap_err();
+        assert!(help.to_string().contains(DEFAULT_KUBERNETES), "{help}");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! `khactl bundle`: creates bundles and imports them into this host's store. It needs no agent.
 
 mod bar;
+pub(super) mod former;
 mod images;
 pub(super) mod versions;
 
@@ -11,14 +12,11 @@ use khactl_bundle::{
 };
 use khactl_errors::chain;
 
-use crate::cli::{BundleCommand, BundleCreateArgs, BundleImportArgs, Format};
+use crate::cli::{BundleCommand, BundleCreateArgs, BundleImportArgs};
 use crate::commands::new_spec::Bundle;
 use crate::failure::{self, Failure};
-use crate::output::{Output, table, warn};
+use crate::output::{Output, table};
 use bar::Bar;
-
-/// The default of 0.2.0, which is all that a mirror for that version has.
-const FORMER_ETCD: &str = "3.5.30";
 
 pub(super) fn run(command: &BundleCommand, output: Output) -> Result<(), Failure> {
     match command {
@@ -55,10 +53,9 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
                 "--etcd is required, because the directory has no manifest with etcd's version",
             )
         })?;
-        described = format!("{described} and etcd {etcd}");
         Contents::ControlPlane { etcd }
     };
-    let options = BundleOptions {
+    let mut options = BundleOptions {
         kubernetes,
         contents,
         arch: args.arch.clone(),
@@ -67,9 +64,13 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
         out: args.out.clone(),
         backoff: BackoffPolicy::default(),
     };
-    let mut bar = Bar::new(output);
-    let made = create(&options, &mut |progress| bar.show(progress));
-    drop(bar);
+    let made = former::with_fallback(&mut options, args.etcd.is_some(), output, |options| {
+        let mut bar = Bar::new(output);
+        create(options, &mut |progress| bar.show(progress))
+    });
+    if let Contents::ControlPlane { etcd } = &options.contents {
+        described = format!("{described} and etcd {etcd}");
+    }
     let made = made.map_err(failed("create a bundle"))?;
     output.show(&made, || {
         format!(
@@ -129,22 +130,7 @@ pub(super) fn download(
         let mut bar = Bar::new(output);
         install(options, &mut |progress| bar.show(progress))
     };
-    let mut outcome = attempt(&options);
-    let lacks_etcd = matches!(&outcome, Err(BundleError::NotFound { url, .. }) if url.contains("/etcd-io/etcd/"));
-    if lacks_etcd && !upstream && !etcd_named {
-        if output.format == Format::Table {
-            warn(&format!(
-                "the mirror lacks etcd {}; trying {FORMER_ETCD}, which has known bugs",
-                bundle.etcd
-            ));
-        }
-        let etcd = FORMER_ETCD.to_owned();
-        options.contents = Contents::ControlPlane { etcd };
-        outcome = match attempt(&options) {
-            Err(BundleError::NotFound { url, .. }) if url.contains(FORMER_ETCD) => outcome,
-            second => second,
-        };
-    }
+    let outcome = former::with_fallback(&mut options, etcd_named, output, attempt);
     outcome.map_err(|error| {
         let advice = if upstream && matches!(error, BundleError::Download { .. }) {
             format!("rerun the command to resume; without Internet access, set KHACTL_MIRROR or pass {flag} DIR")

@@ -23,7 +23,7 @@ const CHECKING: &str = "check this host";
 const EARLY_CHECKS: [&str; 4] = ["spec", "vip", "address", "ports"];
 
 /// Shown before the download, while another choice costs nothing.
-const OLD_DEFAULT: &str = "this Kubernetes is the newest that khactl has been tested with, but is past its end of life; \
+const OLD_DEFAULT: &str = "this minor version of Kubernetes is the newest that khactl has been tested with, but is past its end of life; \
     for a supported release, press Ctrl-C and pass `--kubernetes stable`";
 
 const ADD_NODES: &str = "
@@ -53,6 +53,12 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
     } else {
         let mut spec = new_spec::generate(&args.vip, &args.spec, args.from.as_deref())?;
         let active = active_spec(agent).await?;
+        if let Some(rerun) = active
+            .as_deref()
+            .and_then(|active| new_spec::of_rerun(&args.spec, active))
+        {
+            spec = new_spec::generate(&args.vip, &rerun, args.from.as_deref())?;
+        }
         spec.add_shell_proxy(active.as_deref());
         if let Some(active) = &active {
             spec.keep_defaults_of(active);
@@ -124,6 +130,17 @@ async fn provide_bundle(
     is_member: bool,
     output: Output,
 ) -> Result<(), Failure> {
+    if !is_member
+        && args.spec.kubernetes.is_none()
+        && args.spec.bundle.is_none()
+        && spec.bundle.kubernetes != DEFAULT_KUBERNETES
+        && output.format == Format::Table
+    {
+        warn(&format!(
+            "using Kubernetes {}, which the store or the source has; for its later fixes, pass `--kubernetes {DEFAULT_KUBERNETES}`",
+            spec.bundle.kubernetes
+        ));
+    }
     let bundles = std::iter::once(&spec.bundle).chain(&spec.node_bundle);
     let missing: Vec<_> = bundles.filter(|wanted| !wanted.present).collect();
     if missing.is_empty() {
@@ -148,7 +165,11 @@ async fn provide_bundle(
         .map_err(|status| failure(agent, CHECKING, &status))?;
     refuse_blocking(&checked.get_ref().findings)?;
     if !spec.bundle.present
-        && spec.bundle.kubernetes == DEFAULT_KUBERNETES
+        && args
+            .spec
+            .kubernetes
+            .as_deref()
+            .is_none_or(|named| named == DEFAULT_KUBERNETES)
         && output.format == Format::Table
     {
         warn(OLD_DEFAULT);

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 
 use khactl_bundle::{BundleError, Imported, MANIFEST, Manifest, Source, Store, host_arch};
 use khactl_errors::{chain, codes};
+use khactl_model::releases::{DEFAULT_COREDNS, DEFAULT_COREDNS_SINCE, Minor};
 use khactl_model::spec::{ClusterSpec, KubernetesVersion, RECOMMENDED_SECURITY};
 
 use crate::cli::{NewSpecArgs, Vip, requested_minor};
-use crate::commands::bundle::{source, versions};
+use crate::commands::bundle::{former, source, versions};
 use crate::commands::input;
 use crate::failure::{self, Failure};
 
@@ -20,6 +21,7 @@ pub(super) const FILE: &str = "generated spec";
 const CONTEXT: &str = "generate the spec";
 /// Recorded for plain binaries without `--etcd`. A newer version would enable flags and upgrades that they may not support.
 const UNDECLARED_ETCD: &str = "3.5.30";
+const KUBEADM_COREDNS: &str = "\n    coredns: {}\n";
 
 /// A generated spec and the bundles that it names.
 pub(super) struct NewSpec {
@@ -34,6 +36,14 @@ impl NewSpec {
         let Ok(active) = ClusterSpec::parse_stored(active) else {
             return;
         };
+        if active
+            .addons
+            .coredns
+            .as_ref()
+            .is_none_or(|addon| addon.min_version.is_none())
+        {
+            self.yaml = self.yaml.replace(&current_coredns(), KUBEADM_COREDNS);
+        }
         let Some(section) = &active.nodes else { return };
         let arguments = &active.control_plane.controller_manager.extra_args;
         if !arguments.contains_key("kube-api-qps") {
@@ -76,7 +86,11 @@ pub(super) fn generate(
     let bundle = if let Some(directory) = &args.bundle {
         named(directory, false)?
     } else {
-        stored_or_new(&args.store, &args.kubernetes, args.etcd.as_deref(), from)?
+        let kubernetes = match &args.kubernetes {
+            Some(named) => named.as_str(),
+            None => former::default_kubernetes(&listed(&args.store)?.1, &source(from)),
+        };
+        stored_or_new(&args.store, kubernetes, args.etcd.as_deref(), from)?
     };
     let node_bundle = match &args.node_bundle {
         Some(directory) => Some(named(directory, true)?),
@@ -103,7 +117,12 @@ pub(super) fn generate(
             &nodes,
         )
     };
-    let yaml = with(ToString::to_string);
+    let mut yaml = with(ToString::to_string);
+    if Minor::nearest_to(&bundle.kubernetes).number >= DEFAULT_COREDNS_SINCE
+        && !node_bundle.as_ref().is_some_and(nodes::has_other_coredns)
+    {
+        yaml = yaml.replace(KUBEADM_COREDNS, &current_coredns());
+    }
     if args.routed {
         validate(&yaml)?;
     } else {
@@ -119,6 +138,20 @@ pub(super) fn generate(
         bundle,
         node_bundle,
     })
+}
+
+/// The options with which an earlier release generated the `active` spec, if the default Kubernetes has changed since.
+pub(super) fn of_rerun(args: &NewSpecArgs, active: &str) -> Option<NewSpecArgs> {
+    let active = ClusterSpec::parse_stored(active).ok()?;
+    let version = active.control_plane.kubernetes_version?.to_string();
+    (args.kubernetes.is_none() && version == former::KUBERNETES).then(|| NewSpecArgs {
+        kubernetes: Some(version),
+        ..args.clone()
+    })
+}
+
+fn current_coredns() -> String {
+    format!("\n    coredns: {{minVersion: {DEFAULT_COREDNS}}}\n")
 }
 
 fn path_of(bundle: &Bundle) -> Result<&str, Failure> {
@@ -368,6 +401,28 @@ mod tests {
     }
 
     #[test]
+    fn a_rerun_keeps_the_defaults_of_an_earlier_release() {
+        let store = tempfile::tempdir().unwrap();
+        let args = NewSpecArgs {
+            name: "prod".to_owned(),
+            routed: false,
+            kubernetes: None,
+            etcd: None,
+            bundle: None,
+            store: store.path().to_owned(),
+            nodes: false,
+            node_bundle: None,
+        };
+        let active = rendered("prod", store.path().join("v1.34.3").to_str().unwrap());
+        let vips = [Vip::Prefixed("10.77.0.100/24".parse().unwrap())];
+        let mut rerun = generate(&vips, &of_rerun(&args, &active).unwrap(), None).unwrap();
+        assert!(rerun.yaml.contains(DEFAULT_COREDNS));
+        rerun.keep_defaults_of(&active);
+        let normal = |yaml: &str| ClusterSpec::parse(yaml).unwrap().to_yaml();
+        assert_eq!(normal(&rerun.yaml), normal(&active));
+    }
+
+    #[test]
     fn a_routed_vip_needs_no_network() {
         let yaml = render(
             "prod",
@@ -423,8 +478,8 @@ mod tests {
                 "3.6.7",
                 false,
             ),
-            ("v1.33.4", None, "v1.33.4", "3.5.33", false),
-            ("v1.37.4", None, "v1.37.4", "3.6.14", false),
+            ("v1.33.4", None, "v1.33.4", "3.5.36", false),
+            ("v1.37.4", None, "v1.37.4", "3.6.17", false),
         ] {
             let expected = Bundle {
                 path: store.join(name),

@@ -1,6 +1,5 @@
 //! CoreDNS behind the `kube-dns` Service.
 
-use khactl_model::releases::Minor;
 use khactl_model::spec::{ClusterSpec, CorednsSpec, IMAGE_REPOSITORY, KubernetesVersion};
 use serde_json::{Value, json};
 
@@ -20,7 +19,10 @@ pub(super) fn objects(
 ) -> Vec<Value> {
     let spec = inputs.spec;
     let data = json!({"Corefile": addon.corefile.clone().unwrap_or_else(|| corefile(spec))});
-    let image = addon.image.clone().unwrap_or_else(|| image(spec, version));
+    let image = addon
+        .image
+        .clone()
+        .unwrap_or_else(|| image(spec, addon.tag(version)));
     let labels = json!({"k8s-app": "kube-dns"});
     let mut template = json!({
         "metadata": {"labels": labels, "annotations": {CONFIG_HASH: hash(&data)}},
@@ -92,8 +94,7 @@ pub(super) fn spread(template: &mut Value) {
 }
 
 /// As in kubeadm, a mirror holds the image without the extra `coredns/`.
-fn image(spec: &ClusterSpec, version: KubernetesVersion) -> String {
-    let tag = Minor::nearest(version).coredns;
+fn image(spec: &ClusterSpec, tag: &str) -> String {
     match spec.addons.repository() {
         IMAGE_REPOSITORY => format!("{IMAGE_REPOSITORY}/coredns/coredns:{tag}"),
         mirror => format!("{mirror}/coredns:{tag}"),

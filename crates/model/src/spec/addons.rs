@@ -8,7 +8,8 @@ use serde_json::{Map, Value};
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::pod_settings::{self, Resources, Toleration};
 use super::problem::Code;
-use super::scalars;
+use super::{KubernetesVersion, scalars};
+use crate::releases::Minor;
 
 /// Where the Kubernetes project publishes its images.
 pub const IMAGE_REPOSITORY: &str = "registry.k8s.io";
@@ -52,6 +53,10 @@ pub struct CorednsSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(example = &"registry.k8s.io/coredns/coredns:v1.12.1"))]
     pub image: Option<String>,
+    /// The release to run unless the one that matches the Kubernetes minor is newer. `image` overrides it. Requires feature level 3.
+    #[serde(rename = "minVersion", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(example = &"v1.14.7"))]
+    pub min_version: Option<String>,
     /// The number of Pods. An autoscaler that targets the Deployment overrides it.
     #[cfg_attr(feature = "schema", schemars(range(min = 2, max = 100), extend("default" = 2)))]
     pub replicas: u8,
@@ -67,6 +72,17 @@ pub struct CorednsSpec {
     /// Labels that a node must have, in addition to `kubernetes.io/os: linux`. Requires feature level 2.
     #[serde(rename = "nodeSelector", skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
+}
+
+impl CorednsSpec {
+    /// The tag that runs beside this version of Kubernetes, unless `image` is set.
+    pub fn tag(&self, kubernetes: KubernetesVersion) -> &str {
+        let usual = Minor::nearest(kubernetes).coredns;
+        self.min_version
+            .as_deref()
+            .filter(|least| KubernetesVersion::parse(least) > KubernetesVersion::parse(usual))
+            .unwrap_or(usual)
+    }
 }
 
 /// `spec.addons.kubeProxy`
@@ -156,6 +172,7 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> AddonsSpec {
     let known = [
         "enabled",
         "image",
+        "minVersion",
         "replicas",
         "corefile",
         "resources",
@@ -167,6 +184,7 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> AddonsSpec {
     let coredns = CorednsSpec {
         enabled: r.value(&section, "enabled", true, scalars::flag),
         image: r.optional(&section, "image", image),
+        min_version: r.optional(&section, "minVersion", release),
         replicas: r.value(&section, "replicas", 2, replicas),
         corefile: r.optional(&section, "corefile", corefile),
         resources: pod_settings::resources(r, &section),
@@ -245,6 +263,19 @@ fn image(scalar: Scalar<'_>) -> Result<String, Refusal> {
         ));
     }
     Ok(text.to_owned())
+}
+
+/// CoreDNS writes its versions as Kubernetes does.
+fn release(scalar: Scalar<'_>) -> Result<String, Refusal> {
+    let numbers = scalar.text.strip_prefix('v').unwrap_or(scalar.text);
+    KubernetesVersion::parse(&format!("v{numbers}"))
+        .map(|version| version.to_string())
+        .ok_or_else(|| {
+            Refusal::malformed(
+                "is not a released version",
+                "Write it as vMAJOR.MINOR.PATCH, for example v1.14.7.",
+            )
+        })
 }
 
 fn corefile(scalar: Scalar<'_>) -> Result<String, Refusal> {

@@ -186,6 +186,17 @@ impl ValidSpec {
         self
     }
 
+    /// The same with the `addons.coredns.minVersion` of `earlier`, unless it has its own.
+    #[must_use]
+    pub fn with_coredns_version_of(mut self, earlier: &ClusterSpec) -> Self {
+        if let (Some(own), Some(earlier)) = (&mut self.spec.addons.coredns, &earlier.addons.coredns)
+            && own.min_version.is_none()
+        {
+            own.min_version.clone_from(&earlier.min_version);
+        }
+        self
+    }
+
     /// The same with other hardening.
     #[must_use]
     pub fn with_security(mut self, security: super::SecuritySpec) -> Self {

@@ -1,6 +1,7 @@
 //! Validates and plans an upgrade before it begins, and describes one for `status`.
 
 pub mod etcd_log;
+pub mod patches;
 pub mod replacement;
 mod status;
 

@@ -93,6 +93,10 @@ pub(crate) async fn plan(
             vec!["the add-ons cannot be checked, because the API does not answer".to_owned()]
         }));
     }
+    if let Some(spec) = member.cluster.state().readable_spec() {
+        plan.warnings
+            .extend(upgrade::patches::warnings(&plan.to, &spec));
+    }
     Box::pin(super::nodes::extend(
         &member.cluster.state(),
         request,

@@ -1,10 +1,12 @@
 //! The nodes' part of an upgrade: their bundle enters the spec when the control plane's upgrade concludes, and a node rollout follows.
 
+use khactl_bundle::node::{DEFAULT_CNI_PLUGINS, DEFAULT_CONTAINERD, DEFAULT_RUNC};
 use khactl_host::bundle::host_arch;
 use khactl_model::command::OperationKind::{NodeRollout, Upgrade};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, OperationState, Release, TurnCommand};
 use khactl_model::upgrade_plan::{PlannedStep, UpgradePlan};
+use khactl_plan::maintenance::upgrade::patches;
 use khactl_plan::nodes::has_kubelet;
 use khactl_plan::operation::retry_node_rollout;
 use khactl_proto::v1;
@@ -100,6 +102,25 @@ async fn choose(
     Ok(first_fitting(candidates, to, Some(host_arch())).await)
 }
 
+/// Points to newer patch releases of a node bundle's runtime.
+pub(super) async fn warn_of_patches(directory: &str, plan: &mut UpgradePlan) {
+    let Some((_, manifest)) = bundle::nodes::digest(directory).await else {
+        return;
+    };
+    for (binary, name, newest) in [
+        ("containerd", "containerd", DEFAULT_CONTAINERD),
+        ("runc", "runc", DEFAULT_RUNC),
+        ("bridge", "cni-plugins", DEFAULT_CNI_PLUGINS),
+    ] {
+        let warning = manifest
+            .programs
+            .get(binary)
+            .and_then(|entry| patches::newer(directory, name, &entry.version, newest))
+            .filter(|warning| !plan.warnings.contains(warning));
+        plan.warnings.extend(warning);
+    }
+}
+
 /// Adds the nodes' step to a plan, or says why there is none.
 pub(super) async fn extend(
     state: &ClusterState,
@@ -119,7 +140,9 @@ pub(super) async fn extend(
     } else {
         ""
     };
-    match choose(state, request, &plan.to).await? {
+    let chosen = choose(state, request, &plan.to).await?;
+    warn_of_patches(chosen.as_ref().unwrap_or(&present), plan).await;
+    match chosen {
         Some(directory) if directory == present => {}
         Some(directory) if plan.from.bundle == plan.to.bundle => {
             let list = if requested.is_empty() { &mut plan.warnings } else { &mut plan.blockers };

@@ -82,6 +82,7 @@ pub(super) async fn extend(
     plan: &mut UpgradePlan,
 ) -> Result<(), AgentError> {
     for choice in choose(state, request, &plan.to).await? {
+        super::nodes::warn_of_patches(choice.next.as_ref().unwrap_or(&choice.present), plan).await;
         let (pool, present, version) = (choice.pool, choice.present, &plan.to.kubernetes);
         match choice.next {
             Some(directory) if directory == present => {}

@@ -9,12 +9,12 @@ use std::thread;
 
 use khactl_errors::{chain, codes};
 use khactl_lab::{ADDONS, Lab, LabOptions, NodeBinaries, VIP};
+use khactl_model::releases::LAB_KUBERNETES;
 use khactl_model::status::ClusterStatus;
 use serde::Deserialize;
 
 use super::invocation::invocation;
 use super::{failed, nodes};
-use crate::cli::DEFAULT_KUBERNETES;
 use crate::commands::{bundle, new_spec};
 use crate::failure::Failure;
 use crate::output::{Output, line};
@@ -75,9 +75,9 @@ pub(super) fn boot(name: &str, options: LabOptions, output: Output) -> Result<La
     Lab::up(name, options).map_err(failed("bring the lab up"))
 }
 
-/// The cached bundle of the default Kubernetes release; downloads it if there is none.
+/// The cached bundle of the lab's Kubernetes release; downloads it if there is none.
 fn default_bundle(output: Output) -> Result<PathBuf, Failure> {
-    let chosen = new_spec::stored_or_new(&cache()?.join(STORE), DEFAULT_KUBERNETES, None, None)?;
+    let chosen = new_spec::stored_or_new(&cache()?.join(STORE), LAB_KUBERNETES, None, None)?;
     if !chosen.present {
         bundle::download(&chosen, None, false, output)?;
     }

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use khactl_bundle::{Imported, host_arch, node};
+use khactl_bundle::{Imported, Source, host_arch, node};
+use khactl_model::releases::DEFAULT_COREDNS;
 
 use super::{Bundle, quoted};
 
@@ -43,6 +44,19 @@ pub(super) fn choose(store: &Path, stored: &[Imported], kubernetes: &str) -> Bun
         etcd: String::new(),
         present: matching.is_some(),
     }
+}
+
+/// Whether the bundle has an image of CoreDNS, but not the default one. Its nodes may have no registry to pull that from.
+pub(super) fn has_other_coredns(bundle: &Bundle) -> bool {
+    Source::Directory(bundle.path.clone())
+        .manifest()
+        .is_some_and(|manifest| {
+            let tags: Vec<_> = manifest
+                .images()
+                .filter_map(|image| Some(image.version.split_once("/coredns:")?.1))
+                .collect();
+            !tags.is_empty() && !tags.contains(&DEFAULT_COREDNS)
+        })
 }
 
 pub(super) fn render(kubernetes: &str, bundle: &str) -> String {
@@ -89,7 +103,7 @@ mod tests {
         let generated = |bundle: Option<&Path>, node_bundle: Option<&Path>| {
             let args = NewSpecArgs {
                 name: "prod".to_owned(),
-                kubernetes: "v1.34.3".to_owned(),
+                kubernetes: Some("v1.34.3".to_owned()),
                 etcd: None,
                 bundle: bundle.map(Path::to_owned),
                 store: dir.path().to_owned(),
