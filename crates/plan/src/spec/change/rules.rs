@@ -249,3 +249,48 @@ pub(super) fn incompatible_durations(present: &ValidSpec, next: &ValidSpec) -> V
     }
     paths
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// The fields in the first column of the table under a heading. `a.{b, c}` stands for `a.b` and `a.c`.
+    fn documented(heading: &str) -> BTreeSet<String> {
+        let page = include_str!("../../../../../docs/reference/spec-changes.md");
+        let section = page
+            .split("\n### ")
+            .find(|section| section.starts_with(heading))
+            .unwrap();
+        let rows = section.lines().take_while(|line| !line.starts_with('#'));
+        let mut fields = BTreeSet::new();
+        for cell in rows.filter_map(|row| row.split('|').nth(1)) {
+            for field in cell.split('`').skip(1).step_by(2) {
+                let (before, rest) = field.split_once('{').unwrap_or((field, "}"));
+                let (names, after) = rest.split_once('}').unwrap();
+                fields.extend(
+                    names
+                        .split(", ")
+                        .map(|name| format!("spec.{before}{name}{after}")),
+                );
+            }
+        }
+        fields
+    }
+
+    #[test]
+    fn the_reference_lists_the_fields_that_can_change() {
+        let live: BTreeSet<_> = LIVE
+            .iter()
+            .copied()
+            .chain(RENDERED)
+            .map(str::to_owned)
+            .collect();
+        assert_eq!(documented("Without a rolling update"), live);
+        assert_eq!(
+            documented("By a rolling update"),
+            BTreeSet::from(ARGUMENTS.map(str::to_owned))
+        );
+    }
+}
