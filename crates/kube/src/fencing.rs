@@ -1,7 +1,7 @@
 //! Marks and taints the Node of a fenced host, and deletes its Pods. Every write has a precondition, so one that arrives late
 //! changes nothing newer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use http::Method;
 use khactl_model::nodes::FENCE_MARK;
@@ -223,6 +223,12 @@ impl Pods {
             own.filter(|one| !self.keeps_volume || one.metadata.deletion_timestamp.is_some());
         Ok(leaving.count())
     }
+}
+
+/// The UIDs of all Pods of a node, from a quorum read.
+pub async fn pod_uids(api: &Api, node: &str) -> Result<BTreeSet<String>, ApiError> {
+    let pods: Vec<Object> = api.list(&Pods::path(node)).await?;
+    Ok(pods.into_iter().map(|pod| pod.metadata.uid).collect())
 }
 
 /// The `resourceVersion` of a kubelet's Lease; empty if there is none.

@@ -15,7 +15,7 @@ use crate::node::{Address, Condition, SECOND_ADDRESS, address_label, unix_second
 use crate::{Api, ApiError};
 
 /// The pin of the node agent's key.
-const KEY: &str = "khactl.io/key";
+const KEY: &str = khactl_model::nodes::KEY_MARK;
 /// The labels and taints that khactl has set; see [`Marks::ids`].
 const MANAGED: &str = "khactl.io/managed";
 

@@ -15,7 +15,7 @@ pub use pulls::{Proxy, Pulls, Registry, Secret};
 pub use reach::{NodeProbes, Reach, Silence};
 pub use status::{NodeStatus, NodesSummary};
 pub use sync::{
-    Desired, Gate, NetworkConfig, NodeConfig, NodeReport, Peer, SYNC_HOLD_MS, Trust,
+    Desired, Gate, NetworkConfig, NodeConfig, NodeReport, Peer, SYNC_HOLD_MS, StatefulPods, Trust,
     overlay_address, overlay_range,
 };
 
@@ -23,6 +23,10 @@ pub use sync::{
 pub const VXLAN_PORT: u16 = 8472;
 /// The annotation of a Node whose host must not start its kubelet without the leader's consent.
 pub const FENCE_MARK: &str = "khactl.io/fenced";
+/// The annotation of a Node that khactl runs, with the pin of its agent's key.
+pub const KEY_MARK: &str = "khactl.io/key";
+/// Metadata of the calls of a node that has obeyed its removal. A member refuses them before it reads the report.
+pub const STOPPED_HEADER: &str = "khactl-stopped";
 /// The file name of the socket on which khanode serves root. It is beside the socket of khad.
 pub const NODE_SOCKET: &str = "khanode.sock";
 /// khanode's state. It is apart from khad's, because containers use mounts below it.

@@ -45,7 +45,7 @@ pub use host::{EtcdMember, EtcdStage, Host, Removal, Role};
 pub use journal::{DRAIN, RESTART};
 pub use keys::{DISCARD, DROP, IDENTITY_KEY, Key, Keys, RENEW, SWITCH, TRUST};
 pub use membership::HOSTS_MAX;
-pub use nodes::{DATA_TIME, FENCING_LEVEL, Fence, FenceCommand, FenceStage, Fencing};
+pub use nodes::{FENCING_LEVEL, Fence, FenceCommand, FenceStage, Fencing, UnsettledRestore};
 pub use nodes::{NODES_MAX, NodeCommand, NodeRecord, NodeTurn, Nodes, RecordCommand, TurnCommand};
 pub use nodes::{Placement, PoolCommand, Pools};
 pub use operation::{ABORTED, Operation, OperationState, Step};

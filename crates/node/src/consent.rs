@@ -7,7 +7,7 @@ use std::time::Duration;
 use khactl_errors::codes;
 use khactl_host::own_node;
 use khactl_host::tls::TlsMaterial;
-use khactl_model::nodes::FENCE_MARK;
+use khactl_model::nodes::{FENCE_MARK, KEY_MARK};
 use khactl_plan::nodes::fencing::gate::{Permission, is_gated, permission};
 use khactl_sys::clock::boottime;
 use tokio::time::timeout;
@@ -18,8 +18,6 @@ use crate::state::{Membership, Node};
 
 /// Holds the ID of the last boot that had consent, for a khanode that restarts.
 pub(crate) const CONSENT: &str = "consent";
-/// The annotation with the pin of the node agent's key.
-const KEY: &str = "khactl.io/key";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORT_AFTER_MS: u64 = 10_000;
@@ -101,7 +99,7 @@ async fn is_marked(node: &Node, membership: &Membership) -> Option<bool> {
     let read = own_node::read(&desired.api_server, &membership.name, &material);
     let object = timeout(API_TIMEOUT, read).await.ok()?.ok()?;
     let key_pin = credentials::key(node).ok()?.pin().to_hex();
-    if node.contact.borrow().refused || object["metadata"]["annotations"][KEY] != key_pin {
+    if node.contact.borrow().refused || object["metadata"]["annotations"][KEY_MARK] != key_pin {
         return None;
     }
     let is_unmarked = object["metadata"]["annotations"][FENCE_MARK].is_null();

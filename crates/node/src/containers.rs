@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use khactl_model::nodes::StatefulPods;
+use khactl_plan::nodes::fencing::restore::set_of;
 use khactl_sys::clock::monotonic;
 use serde_json::Value;
 
@@ -19,6 +21,36 @@ pub(crate) fn ids(config: &Config) -> Vec<String> {
     ids.sort();
     ids.dedup();
     ids
+}
+
+/// The report after `restore`. It reads the containers' OCI configurations, so it works while containerd does not.
+pub(crate) fn stateful_pods(
+    config: &Config,
+    restore: &str,
+    kubelet_is_outdated: bool,
+) -> StatefulPods {
+    let mut pods = StatefulPods {
+        restore: restore.to_owned(),
+        complete: !kubelet_is_outdated,
+        ..StatefulPods::default()
+    };
+    for id in ids(config) {
+        let text = tool::text(handlers::task(config, &id).join("config.json"));
+        let Ok(container) = serde_json::from_str::<Value>(&text) else {
+            pods.complete = false;
+            continue;
+        };
+        pods.uids.extend(stateful_uid(&container));
+    }
+    pods
+}
+
+/// The UID of the container's Pod, if a StatefulSet may own that. A static Pod's is a hash without hyphens, which the API never has.
+fn stateful_uid(container: &Value) -> Option<String> {
+    let annotations = &container["annotations"];
+    set_of(annotations["io.kubernetes.cri.sandbox-name"].as_str()?)?;
+    let uid = annotations["io.kubernetes.cri.sandbox-uid"].as_str()?;
+    uid.contains('-').then(|| uid.to_owned())
 }
 
 /// Stops every container and sandbox. It asks runc and the shims, so it works while containerd does not.
@@ -70,4 +102,23 @@ async fn runc(config: &Config, args: &[&str]) -> Result<String> {
     let mut all = vec!["--root", &root];
     all.extend_from_slice(args);
     tool::run(config.data("bin/runc"), &all).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pods_of_the_api_with_an_ordinal_may_be_stateful() {
+        for (name, uid, counts) in [
+            ("db-0", "a-b", true),
+            ("my-db-12", "a-b", true),
+            ("web-5d9c-x7k2q", "a-b", false),
+            ("static-node-1", "ab", false),
+        ] {
+            let annotations = serde_json::json!({"io.kubernetes.cri.sandbox-name": name, "io.kubernetes.cri.sandbox-uid": uid});
+            let found = stateful_uid(&serde_json::json!({"annotations": annotations}));
+            assert_eq!(found.as_deref(), counts.then_some(uid), "{name}");
+        }
+    }
 }

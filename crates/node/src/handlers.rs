@@ -38,7 +38,7 @@ pub(crate) fn lacking(config: &Config, spec: &ContainerdSpec, search_path: &str)
 }
 
 /// containerd's directory of a running container.
-fn task(config: &Config, id: &str) -> PathBuf {
+pub(crate) fn task(config: &Config, id: &str) -> PathBuf {
     config
         .runtime("containerd/io.containerd.runtime.v2.task/k8s.io")
         .join(id)

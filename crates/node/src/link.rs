@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use khactl_errors::codes;
-use khactl_model::nodes::{Peer, SYNC_HOLD_MS, Trust};
+use khactl_model::nodes::{Peer, STOPPED_HEADER, SYNC_HOLD_MS, Trust};
 use khactl_net::{LiveCertificate, TlsFiles, connect_member};
 use khactl_pki::CertKey;
 use khactl_proto::v1::node_service_client::NodeServiceClient;
 use khactl_proto::v1::{NodeSyncRequest, RenewNodeRequest, SignKubeletRequest};
 use tokio::time::sleep;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::credentials::{self, AGENT_CA, AGENT_CERT, KUBELET_PEM};
 use crate::error::{self, Context, NodeError, Result};
@@ -127,6 +128,12 @@ async fn session(node: &Node, endpoint: &str) -> Result<String> {
         request.report_json = serde_json::to_vec(&report)
             .context("encode the report")?
             .into();
+        let mut exchange = Request::new(request.clone());
+        if report.stopped {
+            exchange
+                .metadata_mut()
+                .insert(STOPPED_HEADER, MetadataValue::from_static("true"));
+        }
         let pause = sleep(REPORT_INTERVAL);
         let outdated = async {
             sleep(REPORT_INTERVAL).await;
@@ -134,7 +141,7 @@ async fn session(node: &Node, endpoint: &str) -> Result<String> {
         };
         let answer = tokio::select! {
             biased;
-            answer = call(client.exchange(request.clone())) => answer?,
+            answer = call(client.exchange(exchange)) => answer?,
             () = outdated => continue,
         };
         if !answer.leader.is_empty() {

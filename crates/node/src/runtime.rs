@@ -115,6 +115,7 @@ impl Runtime {
             let mut plan = plan_node(desired, &observed.facts, &self.history, now_ms());
             // Reported before the effects, which may take minutes.
             report_selection(&node, desired, &observed, &plan);
+            report_stateful_pods(&node, desired, &observed);
             Box::pin(self.execute_all(desired, &observed, &mut plan)).await;
             plan.problems
                 .extend(observed.error.map(|error| error.problem("launch")));
@@ -177,6 +178,13 @@ fn report_selection(node: &Node, desired: &Desired, observed: &Observation, plan
             _ => {}
         }
     });
+}
+
+fn report_stateful_pods(node: &Node, desired: &Desired, observed: &Observation) {
+    let is_outdated = observed.facts.kubelet.is_outdated();
+    let restore = desired.unsettled_restore.as_ref();
+    let pods = restore.map(|restore| containers::stateful_pods(&node.config, restore, is_outdated));
+    node.update_report(|report| report.stateful_pods = Some(pods.unwrap_or_default()));
 }
 
 fn report_health(node: &Node, desired: &Desired, plan: &Plan, network: Health, starting: bool) {

@@ -9,6 +9,11 @@ use crate::effect::{ProcessSpec, VipConfig};
 /// restart it.
 const FIRST_START_ONLY: [&str; 2] = ["--initial-cluster=", "--initial-cluster-state="];
 
+/// The controller manager's first argument after a restore.
+pub(crate) const NO_STATEFUL_SETS: &str = "--controllers=-statefulset";
+/// Follows the digest of a process with that argument.
+const NO_STATEFUL_SETS_SUFFIX: &str = "-no-statefulsets";
+
 /// SHA-256 of bytes, in hexadecimal.
 pub fn sha256_hex(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
@@ -21,7 +26,20 @@ pub fn digest(process: &ProcessSpec) -> String {
     lasting
         .args
         .retain(|arg| !FIRST_START_ONLY.iter().any(|flag| arg.starts_with(flag)));
-    of_json(&lasting)
+    let mut digest = of_json(&lasting);
+    if process
+        .args
+        .first()
+        .is_some_and(|arg| arg == NO_STATEFUL_SETS)
+    {
+        digest.push_str(NO_STATEFUL_SETS_SUFFIX);
+    }
+    digest
+}
+
+/// Whether the change between two digests turns the StatefulSet controller on or off, which must not wait for a host's turn.
+pub(crate) fn is_urgent(running: &str, wanted: &str) -> bool {
+    running.ends_with(NO_STATEFUL_SETS_SUFFIX) != wanted.ends_with(NO_STATEFUL_SETS_SUFFIX)
 }
 
 /// Digest of khavip's configuration. [`khactl_model::facts::VipFact`] reports that of the active one.

@@ -176,32 +176,6 @@ async fn await_deleted_briefly(member: &Member, name: &str, progress: &Progress<
     let _late = tokio::time::timeout(PROBE_TIMEOUT, deleted).await;
 }
 
-/// Deleting a fenced node's Node deletes its Pods, which must wait after a restore.
-pub(super) async fn refuse_unsettled(
-    member: &Member,
-    name: &str,
-    force: bool,
-    progress: &Progress<'_>,
-) -> Result<(), AgentError> {
-    let state = member.cluster.state();
-    if state.nodes.fencing.restore.is_none() && state.uncommitted_restore().is_none() {
-        return Ok(());
-    }
-    let cause = format!(
-        "other nodes may still run Pods from before the restore, so the stateful Pods of {name} may run twice if it is removed now"
-    );
-    if force {
-        progress.warn("fence", &cause).await;
-        return Ok(());
-    }
-    Err(AgentError::new(
-        codes::NODE_FENCE_AWAITS_RESTORE,
-        "remove a host",
-        cause,
-        "wait until the nodes that `khactl status` names have caught up, or pass `--force`",
-    ))
-}
-
 /// Before a removal: waits for the automatic fence of a lost node, if one is due. Returns whether the node is fenced.
 pub(super) async fn before_removal(
     member: &Member,

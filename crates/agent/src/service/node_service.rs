@@ -6,7 +6,7 @@ mod downloads;
 
 use futures::StreamExt;
 use khactl_errors::codes;
-use khactl_model::nodes::NodeReport;
+use khactl_model::nodes::{NodeReport, STOPPED_HEADER};
 use khactl_model::spec::ValidSpec;
 use khactl_pki::{kubelet_profile, node_agent_profile};
 use khactl_plan::nodes::copies::{Callers, Duplicate};
@@ -99,8 +99,25 @@ fn require_node<T>(member: &Member, request: &Request<T>) -> Result<(String, Str
             "only node agents can make this call",
         ));
     };
-    require_record(member, name, &key_pin)?;
+    require_record(member, name, &key_pin).inspect_err(|_| {
+        if !request.metadata().contains_key(STOPPED_HEADER) {
+            note_unrecorded(member, name);
+        }
+    })?;
     Ok((name.clone(), key_pin))
+}
+
+/// A node that joined after the restored backup may still run stateful Pods. `name` is from a verified certificate.
+fn note_unrecorded(member: &Member, name: &str) {
+    let restore = member.cluster.state().nodes.fencing.restore;
+    if restore.is_some_and(|restore| restore.records_outdated) {
+        member.nodes.send_if_modified(|facts| {
+            facts
+                .unrecorded
+                .insert(name.to_owned(), time::boot_ms())
+                .is_none()
+        });
+    }
 }
 
 fn source<T>(request: &Request<T>) -> Option<IpAddr> {

@@ -22,8 +22,8 @@ sections! {
             "A node is fenced, and runs no Pods.",
             "Power it on: it returns to service by itself. If it is permanently lost, run `khactl remove HOST`.";
         NODE_FENCE_AWAITS_RESTORE = "KHA4626",
-            "After a restore, fenced and booted nodes wait, because another node may still run Pods that the restored data lacks.",
-            "Repair the nodes in the message, or power them off and fence or remove them.";
+            "After a restore or a recovery, StatefulSets get no new Pods, because a node may still run Pods that the restored data lacks.",
+            "Repair the nodes in the message, or power them off and fence or remove them. Join again those that the backup did not know.";
         NODE_FENCE_CHECK_FAILED = "KHA4627",
             "`spec.nodes.fencing.checkCommand` failed on a member.",
             "See the command's output above the error, and [Fence agents](operating/fence-agents.md).";

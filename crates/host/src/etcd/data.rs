@@ -21,6 +21,8 @@ const STALL: Duration = Duration::from_mins(1);
 /// The SHA-256 that follows the database in a snapshot.
 const HASH_BYTES: u64 = 32;
 const DELETE: i32 = 1;
+const LESS: i32 = 2;
+const MOD_REVISION: i32 = 2;
 
 /// A point in an etcd cluster's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -235,15 +237,43 @@ impl EtcdClient {
                              key, value, lease, ..
                          }| match value {
             Some(value) => Op::RequestPut(pb::PutRequest { key, value, lease }),
-            None => Op::RequestDeleteRange(pb::DeleteRangeRequest {
-                key,
-                range_end: Vec::new(),
-            }),
+            None => deletion(key),
         };
-        let success = changes.into_iter().map(|change| pb::RequestOp {
-            request: Some(operation(change)),
+        let operations = changes.into_iter().map(operation).collect();
+        self.transact(Vec::new(), operations).await.map(drop)
+    }
+
+    /// Deletes keys in one transaction, unless a key that begins with `guard` was written after `revision`. Returns whether it did.
+    pub async fn delete_unless_written(
+        &self,
+        keys: &[String],
+        guard: &str,
+        revision: i64,
+    ) -> Result<bool, HostError> {
+        let unwritten = pb::Compare {
+            result: LESS,
+            target: MOD_REVISION,
+            key: guard.into(),
+            mod_revision: revision + 1,
+            range_end: end_of(guard),
+        };
+        let deletions = keys
+            .iter()
+            .map(|key| deletion(key.as_str().into()))
+            .collect();
+        self.transact(vec![unwritten], deletions).await
+    }
+
+    async fn transact(
+        &self,
+        compare: Vec<pb::Compare>,
+        operations: Vec<Op>,
+    ) -> Result<bool, HostError> {
+        let success = operations.into_iter().map(|operation| pb::RequestOp {
+            request: Some(operation),
         });
         let request = pb::TxnRequest {
+            compare,
             success: success.collect(),
         };
         self.call("writing", |channel| {
@@ -251,7 +281,7 @@ impl EtcdClient {
             async move { pb::kv_client::KvClient::new(channel).txn(request).await }
         })
         .await
-        .map(drop)
+        .map(|answer| answer.succeeded)
     }
 
     /// Deletes every key that begins with `prefix`. Returns the resulting revision.
@@ -326,6 +356,13 @@ impl EtcdClient {
         })
         .await
     }
+}
+
+fn deletion(key: Vec<u8>) -> Op {
+    Op::RequestDeleteRange(pb::DeleteRangeRequest {
+        key,
+        range_end: Vec::new(),
+    })
 }
 
 /// The first key after all that begin with `prefix`. UTF-8 has no byte 0xff.

@@ -23,6 +23,8 @@ pub struct NodeFacts {
     pub reach: BTreeMap<String, Reach>,
     /// So many nodes seem lost that the measurement is suspect, and nothing automatic may act on it.
     pub mass_loss: bool,
+    /// While a recovery or a restore on a clean host is unsettled: the nodes without a record that have called, and when they last did.
+    pub unrecorded: BTreeMap<String, u64>,
 }
 
 impl NodeFacts {
@@ -35,6 +37,7 @@ impl NodeFacts {
             configs: NodeConfigs::NONE,
             reach: BTreeMap::new(),
             mass_loss: false,
+            unrecorded: BTreeMap::new(),
         };
         &NONE
     }

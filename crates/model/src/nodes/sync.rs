@@ -1,7 +1,7 @@
 //! The JSON of the node service. A node agent may be one release behind, so unknown fields are ignored, new fields need a default
 //! that changes nothing, and there are no enums.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
@@ -53,6 +53,9 @@ pub struct Desired {
     pub held: bool,
     /// Changes when etcd is restored in place, which restarts the kubelet.
     pub last_restore: Option<u64>,
+    /// While this is set, the node reports its [`StatefulPods`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unsettled_restore: Option<String>,
     /// `spec.repair.automatic`, from feature level 3: khanode may rebuild containerd's state by itself.
     pub automatic_repair: bool,
 }
@@ -210,10 +213,25 @@ pub struct NodeReport {
     pub awaits_consent: bool,
     /// It has obeyed [`Desired::stop`].
     pub stopped: bool,
+    /// `None` from an agent that cannot tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stateful_pods: Option<StatefulPods>,
     pub problems: Vec<Problem>,
     pub advisories: Vec<Problem>,
     /// At most [`super::PATHS_MAX`] paths of the built-in network, by address.
     pub paths: Vec<PeerPath>,
+}
+
+/// What a node runs after a restore; otherwise empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StatefulPods {
+    /// The [`Desired::unsettled_restore`] that the node knew before it looked.
+    pub restore: String,
+    /// The Pods that have a sandbox or a container, and a name that a StatefulSet may have given them.
+    pub uids: BTreeSet<String>,
+    /// Every container was identified, and no kubelet from before the restore can start another.
+    pub complete: bool,
 }
 
 #[cfg(test)]

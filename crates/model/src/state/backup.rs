@@ -166,7 +166,7 @@ impl ClusterState {
 
     pub(super) fn record_origin(&mut self, origin: &Origin, tokens: &[AddToken], at_ms: i64) {
         self.backups.origin = Some(origin.clone());
-        self.unsettle_nodes(None);
+        self.unsettle_nodes(true);
         for token in tokens {
             // A repeated entry finds its tokens present.
             let _ = self.add_token(token, at_ms);
@@ -187,8 +187,6 @@ impl ClusterState {
         });
         let switched = self.backups.before_restore.is_some();
         let generation = restore.and_then(|restore| restore.params.get(GENERATION)?.parse().ok());
-        let data_ms =
-            restore.and_then(|restore| restore.params.get(super::DATA_TIME)?.parse().ok());
         match (step, restore, generation) {
             (RestoreStep::Switch, Some(restore), Some(generation))
                 if !switched && self.hosts.contains_key(&restore.host_name) =>
@@ -199,7 +197,7 @@ impl ClusterState {
             (RestoreStep::Commit, Some(_), _) if switched && !self.restore_needs_rollback() => {
                 self.backups.before_restore = None;
                 self.nodes.note_restore(id);
-                self.unsettle_nodes(data_ms);
+                self.unsettle_nodes(false);
                 self.secrets.remove(READ_KEYS);
                 if let Some(mut keys) = self.secrets.remove(PENDING_READ_KEYS) {
                     READ_KEYS.clone_into(&mut keys.name);

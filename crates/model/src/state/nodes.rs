@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Refused};
 
-pub use fencing::{DATA_TIME, FENCING_LEVEL, Fence, FenceCommand, FenceStage, Fencing};
+pub use fencing::{FENCING_LEVEL, Fence, FenceCommand, FenceStage, Fencing, UnsettledRestore};
 pub use pools::{Placement, PoolCommand, Pools};
 pub use records::{NODES_MAX, NodeRecord, RecordCommand};
 pub use turns::{NodeTurn, TurnCommand};
@@ -35,7 +35,7 @@ pub struct Nodes {
     pub next_bundle: Option<String>,
     #[serde(skip_serializing_if = "Pools::is_empty")]
     pub pools: Pools,
-    /// The operation that last restored etcd in place while there were records.
+    /// The operation that last restored etcd in place while there were records. From feature level 3, a recovery counts too.
     pub last_restore: Option<u64>,
     #[serde(skip_serializing_if = "Fencing::is_empty")]
     pub fencing: Fencing,

@@ -36,9 +36,12 @@ impl ClusterState {
         for other in others {
             self.forget_host(&other, at_ms);
         }
-        // The survivor may lack a fence, or the deletion of its Pods.
-        self.unsettle_nodes(None);
         let operation = self.start_operation(entry, OperationKind::Recover, &name);
+        // The survivor may lack the writes that have moved a Pod.
+        if self.feature_level >= super::FENCING_LEVEL && self.runs_etcd() {
+            self.nodes.note_restore(operation);
+            self.unsettle_nodes(true);
+        }
         for (known, other) in &mut self.operations {
             if *known != operation && other.state == OperationState::Running {
                 let text = format!("by the recovery of {name}");

@@ -5,6 +5,7 @@ mod args;
 
 use khactl_model::component::ComponentName;
 
+use crate::digest::NO_STATEFUL_SETS;
 use crate::effect::ProcessSpec;
 use crate::host::component::{Component, Plan};
 use crate::host::cx::Cx;
@@ -37,10 +38,15 @@ impl Component for ControllerManager {
 }
 
 fn spec(cx: &Cx<'_>) -> ProcessSpec {
+    let mut args = args::render(cx);
+    if cx.unsettled_restore().is_some() {
+        // The values of a repeated flag form one list, in which the first mention of a controller decides.
+        args.insert(0, NO_STATEFUL_SETS.to_owned());
+    }
     ProcessSpec {
         name: ComponentName::KubeControllerManager,
         program: "kube-controller-manager".to_owned(),
-        args: args::render(cx),
+        args,
         env: HTTP2_CHECKS
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into(),

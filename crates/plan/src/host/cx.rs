@@ -27,6 +27,12 @@ pub struct Cx<'a> {
 }
 
 impl<'a> Cx<'a> {
+    /// The restore that the nodes have yet to catch up with.
+    pub(crate) fn unsettled_restore(&self) -> Option<khactl_model::state::UnsettledRestore> {
+        let restore = self.state.nodes.fencing.restore;
+        restore.filter(|_| self.spec.nodes.is_some())
+    }
+
     /// Whether khactl runs the Kubernetes components on this host. For a host that is being removed, this becomes false once it has
     /// left the VIP lease, so that etcd's clients stop before its etcd member does.
     pub fn serves_api(&self) -> bool {

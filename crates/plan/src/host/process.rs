@@ -21,7 +21,7 @@ use khactl_model::facts::{FENCED, ProbeFact, ProcessFact, STABLE_MS};
 use khactl_model::state::{Host, Role};
 use khactl_model::status::Problem;
 
-use crate::digest::digest;
+use crate::digest::{digest, is_urgent};
 use crate::effect::{Effect, ProcessSpec};
 use crate::host::component::{Plan, Status};
 use crate::host::crash::crash_loop;
@@ -107,11 +107,12 @@ pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, backoff: BackoffPoli
     spec.env
         .extend(replaced.map(|at_ms| ("KHACTL_CA_REPLACED".to_owned(), at_ms.to_string())));
     let wanted = digest(&spec);
+    let may_wait = |process: &ProcessFact| {
+        !is_urgent(&process.digest, &wanted) && awaits_turn(cx, process, name)
+    };
     let mut plan = match cx.process(name) {
         None => start(spec, "it is starting for the first time"),
-        Some(process)
-            if process.running && (process.digest == wanted || awaits_turn(cx, process, name)) =>
-        {
+        Some(process) if process.running && (process.digest == wanted || may_wait(process)) => {
             let outdated = process.digest != wanted;
             match cx.probe(name) {
                 Some(ProbeFact {

@@ -144,6 +144,11 @@ impl Process {
         started.is_some() && started == self.digest.as_ref()
     }
 
+    /// Whether it runs with other inputs than the desired ones.
+    pub fn is_outdated(&self) -> bool {
+        self.is_running() && !self.is_current()
+    }
+
     pub(super) fn serves(&self) -> bool {
         self.is_running() && self.is_current() && self.healthy
     }

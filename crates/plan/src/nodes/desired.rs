@@ -109,6 +109,7 @@ impl Common {
                 mtu: spec.nodes.as_ref().and_then(|nodes| nodes.mtu),
             }),
             last_restore: state.nodes.last_restore,
+            unsettled_restore: state.unsettled_restore_name(),
             automatic_repair: spec.repair.automatic && state.feature_level >= 3,
             ..Desired::default()
         };

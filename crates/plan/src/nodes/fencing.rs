@@ -5,7 +5,7 @@
 
 pub mod gate;
 mod leases;
-mod restore;
+pub mod restore;
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,6 @@ use khactl_model::state::{ClusterState, FenceCommand, FenceStage, Fencing, Refus
 use super::has_kubelet;
 
 pub use leases::Leases;
-pub use restore::SETTLE_MS;
 
 /// How long a node must be lost, and its kubelet's Lease unchanged, before it is powered off.
 pub const LOSS_MS: u64 = 15_000;
@@ -95,8 +94,7 @@ impl<'a> View<'a> {
             let boot = report.gated.then_some(&report.boot_id);
             let is_due = fencing.boots.get(name) != boot
                 && self.state.nodes.records.contains_key(name)
-                && !fencing.fences.contains_key(name)
-                && !(report.awaits_consent && fencing.restore.is_some());
+                && !fencing.fences.contains_key(name);
             is_due.then(|| (name.clone(), boot.cloned()))
         });
         let boots: BTreeMap<_, _> = changes.take(CONSENTS_PER_ENTRY).collect();
@@ -220,7 +218,7 @@ impl<'a> View<'a> {
         };
         let is_back = self.is_back(name);
         // A node that answers was perhaps never off, so its Pods stay until it has stopped them.
-        if self.fencing().restore.is_some() || (!is_back && self.unreachable_ms(name).is_none()) {
+        if !is_back && self.unreachable_ms(name).is_none() {
             return Step::Wait;
         }
         let (name, id) = (name.to_owned(), fence.id);

@@ -1,29 +1,38 @@
 //! Where fencing meets the control plane's operations and quorums. The other conditions are in [`crate::nodes::fencing`].
 
+use khactl_model::state::{FENCING_LEVEL, Role};
+
 use super::conflicts::{Wanted, blocker};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::membership::quorum::Group;
 use crate::cluster::step::Step;
-use crate::nodes::fencing::View;
+use crate::failover::lease_profile::LEASE_PEER_TIMEOUT_MS;
 
-/// A restore's step before it stops the API. A node that has stopped stays stopped, also through a reboot.
-pub(super) fn nodes_stopped(cx: &ClusterCx<'_>) -> Step {
-    let view = View {
-        spec: cx.spec,
-        state: cx.state,
-        facts: cx.nodes,
-        now_ms: cx.now_ms,
-    };
-    match view.unstopped_for_restore().first() {
-        Some(name) if !cx.state.restore_stops_api() => Step::Wait(
-            format!(
-                "{name} must stop its Pods, because the backup may have Pods that a fence has moved from there. If it is lost, \
-                 power it off, and either remove it, or abort the restore and fence it"
-            ),
-            None,
-        ),
-        _ => Step::Passed,
+/// A restore's step before it stops the API. Nothing would turn off the StatefulSet controller of a host that runs without its agent.
+pub(super) fn controllers_can_stop(cx: &ClusterCx<'_>) -> Step {
+    let state = cx.state;
+    if state.feature_level < FENCING_LEVEL
+        || state.nodes.records.is_empty()
+        || state.restore_stops_api()
+    {
+        return Step::Passed;
     }
+    let vip = cx
+        .report(cx.leader_id)
+        .and_then(|report| report.vip.as_ref());
+    let peers = vip.iter().flat_map(|vip| &vip.measured.peers);
+    let unsupervised = peers
+        .filter(|peer| peer.silent_ms <= LEASE_PEER_TIMEOUT_MS && cx.report(peer.host_id).is_none())
+        .filter_map(|peer| state.host_by_id(peer.host_id))
+        .find(|host| host.role == Role::ControlPlane);
+    unsupervised.map_or(Step::Passed, |host| {
+        let why = format!(
+            "{} runs, but its agent does not report, so its controllers could start a stateful Pod twice. Start khad there, or \
+             power the host off",
+            host.name
+        );
+        Step::Wait(why, None)
+    })
 }
 
 /// A member that only seems lost may be what keeps a quorum alive.

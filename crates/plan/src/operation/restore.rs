@@ -38,7 +38,7 @@ pub(super) static TABLE: Table = Table {
         StepDef::new("present", present)
             .reversible()
             .journal(Journal::Never),
-        StepDef::new("nodes", |cx, _| super::fencing::nodes_stopped(cx))
+        StepDef::new("nodes", |cx, _| super::fencing::controllers_can_stop(cx))
             .reversible()
             .journal(Journal::Never),
         StepDef::new(STOP, |cx, run| unless_stalled(cx, run, STOP, stop(cx), 0)).reversible(),

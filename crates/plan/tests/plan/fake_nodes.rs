@@ -4,7 +4,7 @@ use khactl_errors::{Phrase, Quoted, codes};
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName::{Etcd, Khavip};
 use khactl_model::nodes::{NodeConfig, NodeFacts, NodeObject, NodeReport};
-use khactl_model::state::{NodeRecord, TurnCommand};
+use khactl_model::state::{FenceCommand, NodeRecord, TurnCommand};
 use khactl_model::status::Problem;
 use khactl_plan::operation::{RebootSelection, RestartVerdict, begin_reboot, confirm_reboot};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +36,8 @@ pub(crate) struct FakeNodes {
     pub(crate) budget_blocks: bool,
     /// The members' reboot command has no effect.
     pub(crate) command_fails: bool,
+    /// The test itself takes the nodes through a restore.
+    pub(crate) stay_unsettled: bool,
 }
 
 impl FakeNodes {
@@ -107,6 +109,12 @@ impl FakeCluster {
 
     /// Drains complete, the hosts do what their turns ask for, and the nodes report.
     pub(crate) fn nodes_act(&mut self) {
+        if let Some(restore) = self.state.nodes.fencing.restore
+            && self.spec.nodes.is_some()
+            && !self.nodes.stay_unsettled
+        {
+            self.propose(FenceCommand::Settle { id: restore.id }.into());
+        }
         let mut turns = self.state.nodes.turns.clone();
         turns.retain(|name, _| self.state.node_turn(name).is_some());
         for name in turns.keys() {

@@ -1,5 +1,6 @@
 //! Fencing: single decisions, and a simulation in which a StatefulSet's Pod must never run twice.
 
+mod restore;
 mod simulation;
 
 use khactl_errors::codes;
@@ -7,11 +8,11 @@ use khactl_model::command::{Command, Entry, OperationKind};
 use khactl_model::nodes::{Desired, Gate, NodeFacts, NodeReport, Reach};
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::{
-    ClusterState, DATA_TIME, FenceCommand, FenceStage, NodeRecord, RecordCommand, TurnCommand,
+    ClusterState, FenceCommand, FenceStage, NodeRecord, Origin, RecordCommand, TurnCommand,
+    UnsettledRestore,
 };
 use khactl_plan::nodes::fencing::gate::{LEADER_WAIT_MS, Permission, permission};
 use khactl_plan::nodes::fencing::{LOSS_MS, Leases, Remains, Step, Verdict, View};
-use khactl_plan::nodes::{Assignment, Common};
 use khactl_plan::operation::fencing::obstacle;
 
 use crate::engine::begin;
@@ -116,6 +117,18 @@ impl Leader {
             answered_before,
         };
         self.facts.reach.insert(name.to_owned(), reach);
+    }
+
+    /// A restore on a clean host, whose former member was cp1.
+    fn restore(&mut self) -> UnsettledRestore {
+        let origin = Origin {
+            restored_at_ms: self.now_ms.cast_signed(),
+            former_hosts: [("cp1".to_owned(), [10, 77, 0, 11].into())].into(),
+        };
+        let tokens = Vec::new();
+        self.apply(Command::RecordOrigin { origin, tokens });
+        self.facts.objects = Some([].into());
+        self.state.nodes.fencing.restore.unwrap()
     }
 
     fn verdict(&self, name: &str) -> Verdict {
@@ -293,47 +306,4 @@ fn only_automatic_fencing_makes_a_boot_wait_for_the_leader_indefinitely() {
         };
         assert_eq!(permission(&desired, "new", waited_ms), expected);
     }
-}
-
-#[test]
-fn a_restore_waits_until_the_nodes_that_were_fenced_since_have_stopped() {
-    let mut cluster = crate::fake::FakeCluster::at_level(3, 3);
-    cluster.add_nodes(&["n1", "n2"], 1);
-    let returned = [("n1".to_owned(), 200), ("n2".to_owned(), 50)];
-    cluster.state.nodes.fencing.returned = returned.into();
-    let params = [(khactl_model::state::GENERATION, "7"), (DATA_TIME, "100")];
-    cluster.propose(Command::BeginOperation {
-        kind: OperationKind::Restore,
-        host_name: "cp2".to_owned(),
-        params: params
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .into(),
-    });
-    for _ in 0..10 {
-        cluster.round();
-    }
-    assert!(!cluster.state.restore_stops_api() && cluster.state.uncommitted_restore().is_some());
-    let desired = |name: &str| {
-        let own = Assignment::new(&cluster.spec, &cluster.state, name, [10, 77, 1, 1].into());
-        let config: Option<khactl_model::nodes::NodeConfig> = None;
-        Common::new(&cluster.spec, &cluster.state, config).desired(&own)
-    };
-    assert!(desired("n1").stop && !desired("n1").is_removed() && !desired("n2").stop);
-
-    let mut leader = Leader::new(false);
-    leader.state.clone_from(&cluster.state);
-    leader.hear("n1", "first", |_| {});
-    assert_eq!(leader.view().unstopped_for_restore(), ["n1"]);
-    leader.hear("n1", "first", |report| report.stopped = true);
-    assert!(leader.view().unstopped_for_restore().is_empty());
-}
-
-#[test]
-fn a_recovery_holds_the_nodes_that_were_fenced() {
-    let mut cluster = crate::fake::FakeCluster::at_level(3, 3);
-    cluster.add_nodes(&["n1", "n2"], 1);
-    cluster.state.nodes.fencing.returned = [("n1".to_owned(), 200)].into();
-    let command = crate::engine::recover(&mut cluster);
-    cluster.propose(command);
-    assert!(cluster.state.holds_node("n1") && !cluster.state.holds_node("n2"));
 }

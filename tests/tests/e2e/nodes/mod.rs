@@ -19,6 +19,7 @@ mod network;
 mod operations;
 mod pools;
 mod registries;
+mod restored_pods;
 
 use std::time::Duration;
 

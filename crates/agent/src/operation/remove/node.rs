@@ -38,9 +38,6 @@ pub(super) async fn run(
     progress.finish("check").await;
 
     let fenced = Box::pin(fence::before_removal(member, actor, name, progress)).await;
-    if fenced {
-        fence::refuse_unsettled(member, name, request.force, progress).await?;
-    }
     // The kubelet outlives its agent, so a silent node may still run Pods.
     if !fenced && !request.force && is_running(&cluster.state()) {
         pods::drain(member, actor, name, progress).await?;
@@ -65,6 +62,7 @@ pub(super) async fn run(
             "{name} has not confirmed that it stopped, so its containers may run until you power it off or run `khactl reset --force` on it"
         );
         progress.warn("stop", &text).await;
+        pods::warn_after_restore(member, name, "stop", progress).await;
         if request.force {
             pods::warn_of_undrained(member, name, "stop", progress).await;
         }

@@ -39,7 +39,6 @@ impl RemovalRequest {
         // A removal that is refused must evict nothing.
         self.dry_run(member, actor).await?;
         if Box::pin(fence::before_removal(member, actor, name, progress)).await {
-            fence::refuse_unsettled(member, name, self.force, progress).await?;
             progress.begin("check").await;
             return self.submit(member, actor).await;
         }
@@ -53,6 +52,7 @@ impl RemovalRequest {
                 "{name} is silent and is not drained, so its containers may run until it is reset or powered off"
             );
             progress.warn("check", &text).await;
+            warn_after_restore(member, name, "check", progress).await;
             warn_of_undrained(member, name, "check", progress).await;
             return self.submit(member, actor).await;
         }
@@ -127,6 +127,19 @@ pub(super) async fn warn_of_undrained(
     if let Ok(Some(pods)) = tokio::time::timeout(LIST_TIMEOUT, Box::pin(list)).await
         && !pods.is_empty()
     {
+        progress.warn(step, &may_run_twice(name, &pods)).await;
+    }
+}
+
+/// After a restore, the API does not know which Pods a silent host runs.
+pub(super) async fn warn_after_restore(
+    member: &Member,
+    name: &str,
+    step: &str,
+    progress: &Progress<'_>,
+) {
+    if member.cluster.state().nodes.fencing.restore.is_some() {
+        let pods = ["those from before the restore".to_owned()];
         progress.warn(step, &may_run_twice(name, &pods)).await;
     }
 }

@@ -7,7 +7,9 @@ use khactl_model::command::{AddToken, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::rehearsal::{self, LIMITS};
 use khactl_model::spec::{ClusterSpec, Mode, TargetSpec, ValidSpec};
-use khactl_model::state::{ClusterState, Key, Origin, PENDING_READ_KEYS, READ_KEYS, Role};
+use khactl_model::state::{
+    ClusterState, FENCING_LEVEL, Key, Origin, PENDING_READ_KEYS, READ_KEYS, Role,
+};
 use khactl_pki::San;
 use khactl_plan::maintenance::backup::restore::{ENDPOINT, SIGNER};
 use khactl_plan::maintenance::backup::reused_address;
@@ -209,9 +211,10 @@ async fn create(
             progress.warn(VERIFY, &warning).await;
         }
     }
-    if !seed.nodes.is_empty() {
-        let text = "a stateful Pod that has moved since the backup, for example after a fence, returns to its former node while its \
-                    successor still runs, so it may run twice; power off such former nodes first, and start them last";
+    if let Some(text) = khactl_plan::nodes::fencing::restore::warning(&spec, FENCING_LEVEL) {
+        progress.warn(VERIFY, text).await;
+        let text = "a node that joined after the backup and cannot reach this host is removed unfenced, so its stateful Pods may run \
+                    twice unless it is powered off";
         progress.warn(VERIFY, text).await;
     }
     for warning in interrupted(&backup.state, &spec, seed.rotation.as_ref()) {
@@ -422,6 +425,7 @@ fn spec_of<'a>(
     let spec = match state.readable_spec() {
         Some(earlier) => spec
             .with_metrics_server_of(&earlier)
+            .with_coredns_version_of(&earlier)
             .with_protection_of(&earlier),
         None => spec,
     };

@@ -164,6 +164,10 @@ async fn begin(
         let text = format!("{host} does not report its free disk space, so that was not checked");
         progress.warn(VERIFY, &text).await;
     }
+    let level = member.cluster.state().feature_level;
+    if let Some(text) = khactl_plan::nodes::fencing::restore::warning(&spec, level) {
+        progress.warn(VERIFY, text).await;
+    }
     let previous = || replaced::next_path(&agent.config).map(|path| path.display().to_string());
     if !request.confirmed {
         return Err(unconfirmed(format!(
@@ -190,8 +194,6 @@ async fn begin(
             .signer
             .map(|signer| (SIGNER.to_owned(), signer_digits(&signer))),
     );
-    let data_time = khactl_model::state::DATA_TIME.to_owned();
-    params.extend(input.at_ms.map(|at_ms| (data_time, at_ms.to_string())));
     params.extend(previous().map(|path| (REPLACED.to_owned(), path)));
     let begun = async {
         member.cluster.barrier().await?;

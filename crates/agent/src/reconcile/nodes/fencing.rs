@@ -3,6 +3,8 @@
 
 mod automatic;
 mod evacuate;
+mod restore;
+mod stored;
 mod survey;
 
 use khactl_errors::codes;
@@ -35,7 +37,7 @@ pub(super) async fn run(member: &Member) {
         () = Box::pin(automatic::run(member)) => {}
         () = Box::pin(evacuate::run(member)) => {}
         () = Box::pin(survey::stuck_pods(member)) => {}
-        () = Box::pin(survey::settle_restores(member)) => {}
+        () = Box::pin(restore::run(member)) => {}
     }
 }
 

@@ -8,7 +8,7 @@
 //! A boot gets consent only while its node has no fence. So every boot with consent began before the fence did, and the power-off
 //! has ended it. Each change gives a fence a new ID, which makes every command of a deposed leader fail.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +19,6 @@ use crate::state::{ClusterState, Refused};
 
 /// The feature level of fencing.
 pub const FENCING_LEVEL: u32 = 3;
-/// The parameter of a restore with the time of its data, in milliseconds since the Unix epoch.
-pub const DATA_TIME: &str = "data-time-ms";
 
 /// Every map is by host name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,8 +27,6 @@ pub struct Fencing {
     /// The boot that may start its kubelet. Only a node whose later boots will ask for consent has an entry.
     pub boots: BTreeMap<String, String>,
     pub fences: BTreeMap<String, Fence>,
-    /// When each node's last fence ended, in milliseconds since the Unix epoch.
-    pub returned: BTreeMap<String, i64>,
     pub restore: Option<UnsettledRestore>,
     last_id: u64,
 }
@@ -58,12 +54,14 @@ pub enum FenceStage {
     Returning,
 }
 
-/// A restore after which nodes may still run Pods that the restored data lacks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A restore or recovery after which nodes may still run Pods that etcd lacks. The StatefulSet controller is off meanwhile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsettledRestore {
     pub id: u64,
-    /// The nodes to which the restore may have returned Pods that a fence had moved. They run nothing meanwhile.
-    pub stopped: BTreeSet<String>,
+    /// etcd has no stateful Pod left that a kubelet would have to start. No API server runs until then.
+    pub pruned: bool,
+    /// The node records are those of a backup or of a survivor that may have lagged, so there may be other nodes.
+    pub records_outdated: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +87,8 @@ pub enum FenceCommand {
     Cancel { name: String, id: u64 },
     /// Ends the fence of a node that has returned.
     Release { name: String, id: u64 },
+    /// Sets [`UnsettledRestore::pruned`].
+    Pruned { id: u64 },
     /// Every node has caught up with this restore.
     Settle { id: u64 },
 }
@@ -105,7 +105,10 @@ impl FenceCommand {
             Self::Begin { name, boot_id, .. } => format!("fence node {name} in boot {boot_id}"),
             Self::Cancel { name, .. } => format!("cancel the fence of node {name}"),
             Self::Release { name, .. } => format!("return node {name} to service"),
-            Self::Consent { .. } | Self::Advance { .. } | Self::Settle { .. } => return None,
+            Self::Consent { .. }
+            | Self::Advance { .. }
+            | Self::Pruned { .. }
+            | Self::Settle { .. } => return None,
         })
     }
 }
@@ -121,21 +124,9 @@ impl Fencing {
         fence.filter(|fence| fence.stage != FenceStage::Begun)
     }
 
-    /// Whether the node must run no kubelet and no container.
-    pub fn stops(&self, name: &str) -> bool {
-        let restore = self.restore.as_ref();
-        self.confirmed(name).is_some() || restore.is_some_and(|known| known.stopped.contains(name))
-    }
-
     pub(super) fn forget(&mut self, name: &str) {
         self.boots.remove(name);
         self.fences.remove(name);
-        self.returned.remove(name);
-    }
-
-    fn has_returned_since(&self, name: &str, data_ms: Option<i64>) -> bool {
-        let returned = self.returned.get(name);
-        returned.is_some_and(|at_ms| data_ms.is_none_or(|data_ms| data_ms <= *at_ms))
     }
 
     fn next_id(&mut self) -> u64 {
@@ -150,40 +141,38 @@ impl Fencing {
 }
 
 impl ClusterState {
-    /// Whether the running restore may give the node Pods that a fence has moved. It must have stopped before the API serves them.
-    pub fn restore_stops_node(&self, name: &str) -> bool {
-        let fencing = &self.nodes.fencing;
-        fencing.returned.contains_key(name)
-            && self.uncommitted_restore().is_some_and(|(_, restore)| {
-                let data_ms = restore
-                    .params
-                    .get(DATA_TIME)
-                    .and_then(|text| text.parse().ok());
-                fencing.has_returned_since(name, data_ms)
-            })
-    }
-
-    /// Whether a fence or a restore keeps the node from running anything.
+    /// Whether a fence keeps the node from running anything.
     pub fn holds_node(&self, name: &str) -> bool {
-        self.nodes.fencing.stops(name) || self.restore_stops_node(name)
+        self.nodes.fencing.confirmed(name).is_some()
     }
 
-    /// Records that etcd has the data of that time, if the time is known.
-    pub(in crate::state) fn unsettle_nodes(&mut self, data_ms: Option<i64>) {
-        if self.feature_level < FENCING_LEVEL || self.nodes.records.is_empty() {
+    /// Identifies the unsettled restore to the nodes. The IDs alone start again on a clean host.
+    pub fn unsettled_restore_name(&self) -> Option<String> {
+        let origin = self.backups.origin.as_ref();
+        let origin_ms = origin.map_or(0, |origin| origin.restored_at_ms);
+        Some(format!("{origin_ms}/{}", self.nodes.fencing.restore?.id))
+    }
+
+    /// Records that etcd has gone back in time, and with `records_outdated` that this state may have too.
+    pub(in crate::state) fn unsettle_nodes(&mut self, records_outdated: bool) {
+        if self.feature_level < FENCING_LEVEL || (self.nodes.is_empty() && !records_outdated) {
             return;
         }
         let fencing = &mut self.nodes.fencing;
-        let earlier = fencing.restore.take().map(|restore| restore.stopped);
-        let mut stopped = earlier.unwrap_or_default();
-        let names = fencing.returned.keys();
-        stopped.extend(
-            names
-                .filter(|name| fencing.has_returned_since(name, data_ms))
-                .cloned(),
-        );
+        if records_outdated {
+            // The node of such a fence may have returned since.
+            fencing.fences.clear();
+        }
+        let records_outdated = records_outdated
+            || fencing
+                .restore
+                .is_some_and(|earlier| earlier.records_outdated);
         let id = fencing.next_id();
-        fencing.restore = Some(UnsettledRestore { id, stopped });
+        fencing.restore = Some(UnsettledRestore {
+            id,
+            pruned: false,
+            records_outdated,
+        });
         // What a leader has read from the API is void.
         for fence in fencing.fences.values_mut() {
             fence.id = id;
@@ -258,11 +247,15 @@ impl ClusterState {
                 fencing.fences.remove(name);
             }
             FenceCommand::Release { name, id } => {
-                if fencing.stage(name, *id) != Some(Returning) || fencing.restore.is_some() {
+                if fencing.stage(name, *id) != Some(Returning) {
                     return changed(name);
                 }
                 fencing.fences.remove(name);
-                fencing.returned.insert(name.clone(), at_ms);
+            }
+            FenceCommand::Pruned { id } => {
+                if let Some(restore) = &mut fencing.restore {
+                    restore.pruned |= restore.id == *id;
+                }
             }
             FenceCommand::Settle { id } => {
                 fencing.restore.take_if(|restore| restore.id == *id);

@@ -33,7 +33,12 @@ pub(super) fn replacement(cx: &Cx<'_>) -> Option<Plan> {
 /// The plan of a Kubernetes component that must not run meanwhile.
 pub(crate) fn stop_client(cx: &Cx<'_>, name: ComponentName) -> Option<Plan> {
     let restoring = cx.state.restore_stops_api().then_some(RESTORING);
-    let why = restoring.or(pending(cx).map(|(why, _)| why))?;
+    let unpruned = cx
+        .unsettled_restore()
+        .is_some_and(|restore| !restore.pruned);
+    let why = restoring
+        .or(pending(cx).map(|(why, _)| why))
+        .or(unpruned.then_some("the nodes are reporting which stateful Pods they run"))?;
     Some(stop(cx, name, why))
 }
 

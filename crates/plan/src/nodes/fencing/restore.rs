@@ -1,45 +1,202 @@
-//! A restore can bring back a Pod that a fence has moved, while its successor still runs on another node. That node's kubelet
-//! stops the successor once it has read the restored data. Until then, no Pod is deleted and no boot gets consent.
+//! A restore can bring back a StatefulSet's Pod whose successor still runs, on a node that the backup cannot name. So no such Pod
+//! starts until every node has stopped the Pods that the restored data lacks:
+//!
+//! 1. Before an API server starts, the leader deletes from etcd each stateful Pod that its node does not report as running. A Pod
+//!    that still runs has no successor, and is not disturbed.
+//! 2. The API serves, but the StatefulSet controller is off, so nothing replaces the deleted Pods.
+//! 3. Once every node has caught up, or is fenced or removed, the controller starts.
+
+use std::collections::BTreeSet;
+
+use khactl_model::nodes::{KEY_MARK, StatefulPods};
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::{FENCING_LEVEL, UnsettledRestore};
 
 use super::{Leases, View, has_kubelet};
+use crate::nodes::members_run_kubelets;
+use crate::spec::encryption::storage_prefix;
 
-/// The time that a restarted kubelet gets to stop the containers of Pods that no longer exist.
-pub const SETTLE_MS: u64 = 15_000;
+/// How long the API waits for the nodes' reports. It is enough to try seven former members before the VIP.
+pub const REPORT_WAIT_MS: u64 = 40_000;
+/// The API does not wait for a node that no member has reached for this long.
+const UNREACHABLE_MS: u64 = 5_000;
+/// The time that the kubelet of an older khanode gets to stop the containers of Pods that no longer exist.
+const OLDER_AGENT_MS: u64 = 15_000;
+
+/// The StatefulSet that may have given a Pod this name.
+pub fn set_of(pod: &str) -> Option<&str> {
+    let (set, ordinal) = pod.rsplit_once('-')?;
+    ordinal.parse::<u32>().is_ok().then_some(set)
+}
+
+/// What the operator is told before a restore.
+pub fn warning(spec: &ValidSpec, feature_level: u32) -> Option<&'static str> {
+    spec.nodes.as_ref()?;
+    Some(
+        if feature_level >= FENCING_LEVEL && storage_prefix(spec).is_some() {
+            "StatefulSets get no new Pods until every node has reported, or is fenced or removed. Their Pods on a node that does not \
+         report are replaced"
+        } else {
+            "a StatefulSet's Pod that has moved since the backup may run twice, so scale it down first. Preventing that needs feature \
+         level 3, and all objects in khactl's etcd"
+        },
+    )
+}
+
+/// A StatefulSet's Pod in the restored data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RestoredPod {
+    /// `node` is empty if it is not scheduled.
+    Readable {
+        uid: String,
+        node: String,
+    },
+    Encrypted,
+}
 
 impl<'a> View<'a> {
-    /// The nodes for which a running restore waits before it replaces the data.
-    pub fn unstopped_for_restore(&self) -> Vec<&'a str> {
-        let names = self.fencing().returned.keys().map(String::as_str);
+    /// What the node runs, if it has looked since the restore.
+    fn stateful_pods(&self, name: &str) -> Option<&'a StatefulPods> {
+        let (report, _) = self.facts.reports.get(name)?;
+        let restore = self.state.unsettled_restore_name()?;
+        report
+            .stateful_pods
+            .as_ref()
+            .filter(|pods| pods.restore == restore)
+    }
+
+    fn has_older_agent(&self, name: &str) -> bool {
+        self.report(name)
+            .is_some_and(|report| report.stateful_pods.is_none())
+    }
+
+    /// Whether it is worth waiting for a report that would spare this Pod a restart.
+    pub fn expects_report(&self, pod: &RestoredPod) -> bool {
+        let RestoredPod::Readable { node, .. } = pod else {
+            return false;
+        };
+        // A former member on which the backup is restored has yet to attach its node agent.
+        let attaches = self.state.hosts.contains_key(node) && members_run_kubelets(self.spec);
+        (attaches || has_kubelet(self.spec, self.state, node))
+            && !self.state.holds_node(node)
+            && self.stateful_pods(node).is_none()
+            && !self.has_older_agent(node)
+            && self
+                .unreachable_ms(node)
+                .is_none_or(|ms| ms < UNREACHABLE_MS)
+    }
+
+    /// Whether step 1 keeps this Pod. `unmarked` are the Nodes without khactl's annotation. A Pod also stays if its node could never
+    /// confirm that it has stopped, because a replacement would then be what runs twice.
+    pub fn keeps(&self, pod: &RestoredPod, unmarked: &BTreeSet<String>) -> bool {
+        let is_worker =
+            |name: &String| unmarked.contains(name) && !has_kubelet(self.spec, self.state, name);
+        match pod {
+            RestoredPod::Readable { uid, node } => {
+                let runs = self
+                    .stateful_pods(node)
+                    .is_some_and(|pods| pods.uids.contains(uid));
+                runs || is_worker(node) || self.has_older_agent(node)
+            }
+            RestoredPod::Encrypted => unmarked
+                .iter()
+                .any(|name| is_worker(name) && !self.is_former_member(name)),
+        }
+    }
+
+    /// The operator has confirmed that these hosts are off.
+    fn is_former_member(&self, name: &str) -> bool {
+        let origin = self.state.backups.origin.as_ref();
+        origin.is_some_and(|origin| origin.former_hosts.contains_key(name))
+            || self.state.nodes.removed_members.contains(name)
+    }
+}
+
+/// What the API has for a node after a restore.
+#[derive(Debug, Clone, Default)]
+pub struct Restored {
+    pub pod_uids: BTreeSet<String>,
+    pub lease_version: String,
+    /// The Node has the taint of a fence, or does not exist.
+    pub tainted: bool,
+}
+
+/// What one leader has seen of step 2.
+#[derive(Debug, Clone)]
+pub struct CatchUp {
+    restore: UnsettledRestore,
+    /// A node stays in here if it is lost afterwards, because etcd has no Pod that it could start.
+    done: BTreeSet<String>,
+    leases: Leases,
+    not_before_ms: u64,
+}
+
+impl CatchUp {
+    pub fn new(restore: UnsettledRestore, view: &View<'_>) -> Self {
+        // A node without a record needs that time to call.
+        let wait_ms = if restore.records_outdated {
+            REPORT_WAIT_MS
+        } else {
+            0
+        };
+        Self {
+            restore,
+            done: BTreeSet::new(),
+            leases: Leases::default(),
+            not_before_ms: view.facts.since_ms + wait_ms,
+        }
+    }
+
+    pub fn observe(&mut self, view: &View<'_>, name: &str, found: Restored) {
+        self.leases
+            .observe(name, Some(found.lease_version), view.now_ms);
+        let pods = view.stateful_pods(name);
+        // The restore may have removed a fence's mark, so only the taint keeps new Pods from a node that has booted meanwhile.
+        let is_fenced = view.state.holds_node(name) && found.tainted;
+        if is_fenced
+            || pods.is_some_and(|pods| pods.complete && pods.uids.is_subset(&found.pod_uids))
+        {
+            self.done.insert(name.to_owned());
+        } else if view.has_older_agent(name)
+            && view.report(name).is_some_and(|report| report.healthy)
+            && self.leases.is_renewed(name)
+        {
+            self.done.insert(name.to_owned());
+            self.not_before_ms = self.not_before_ms.max(view.now_ms + OLDER_AGENT_MS);
+        }
+    }
+
+    /// The recorded nodes that may still run Pods from before the restore.
+    pub fn behind(&self, view: &View<'_>) -> Vec<String> {
+        let names = view.state.nodes.records.keys();
         names
-            .filter(|name| self.state.restore_stops_node(name))
-            .filter(|name| self.fencing().confirmed(name).is_none() && !self.is_back(name))
+            .filter(|name| has_kubelet(view.spec, view.state, name) && !self.done.contains(*name))
+            .cloned()
             .collect()
     }
 
-    /// The nodes that may still run Pods from before the restore. `leases` has only reads from after it.
-    pub fn behind_restore(&self, leases: &Leases) -> Vec<&'a str> {
-        let fencing = self.fencing();
-        let has_caught_up = |name: &str| {
-            self.report(name).is_some_and(|report| {
-                let follows = report.healthy && leases.is_renewed(name) && !fencing.stops(name);
-                // A node that has fallen silent may have started its kubelet since its last report.
-                let is_empty = (report.stopped || report.awaits_consent) && self.is_alive(name);
-                is_empty || follows
-            })
-        };
-        let names = self.state.nodes.records.keys().map(String::as_str);
-        names
-            .filter(|name| has_kubelet(self.spec, self.state, name))
-            .filter(|name| fencing.confirmed(name).is_none() && !has_caught_up(name))
-            .collect()
+    /// The nodes that are newer than the backup's records. They cannot report until they have joined again.
+    pub fn unrecorded(&self, view: &View<'_>) -> Vec<String> {
+        if !self.restore.records_outdated {
+            return Vec::new();
+        }
+        let objects = view.facts.objects.iter().flatten();
+        let marked = objects.filter(|(name, object)| {
+            object.annotations.contains_key(KEY_MARK) && !view.is_former_member(name)
+        });
+        let mut names: BTreeSet<_> = marked.map(|(name, _)| name).collect();
+        let calls = view.facts.unrecorded.iter();
+        let recent = calls.filter(|(_, at_ms)| view.now_ms < **at_ms + REPORT_WAIT_MS);
+        names.extend(recent.map(|(name, _)| name));
+        names.retain(|name| !view.state.nodes.records.contains_key(*name));
+        names.into_iter().cloned().collect()
     }
 
-    /// Whether any node waits for [`Self::behind_restore`].
-    pub fn waits_for_restore(&self) -> bool {
-        let waits = |name: &String| {
-            let report = self.report(name);
-            self.fencing().stops(name) || report.is_some_and(|report| report.awaits_consent)
-        };
-        self.state.nodes.records.keys().any(waits)
+    /// Whether the StatefulSet controller may start.
+    pub fn is_complete(&self, view: &View<'_>) -> bool {
+        view.now_ms >= self.not_before_ms
+            && view.facts.objects.is_some()
+            && self.behind(view).is_empty()
+            && self.unrecorded(view).is_empty()
     }
 }

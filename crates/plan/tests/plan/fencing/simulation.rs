@@ -1,14 +1,14 @@
 //! Three machines, and one StatefulSet Pod whose copies would write to one volume. Machines lose power, boot, pause and are cut off;
-//! probes lag; fence commands fail and hang; etcd is restored. Every step of a leader's work may be delayed by minutes, which is what a
-//! deposed leader amounts to.
+//! probes lag; fence commands fail and hang; the Pod is evicted; etcd is restored, also by a leader that knows no fence. Every step of
+//! a leader's work on a fence may be delayed by minutes, which is what a deposed leader amounts to.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use khactl_model::command::Command;
-use khactl_model::nodes::{Desired, Reach};
-use khactl_model::state::{Fence, FenceCommand, FenceStage, Origin};
+use khactl_model::nodes::{Desired, NodeFacts, Reach, StatefulPods};
+use khactl_model::state::{Fence, FenceCommand, FenceStage, Fencing};
 use khactl_plan::nodes::fencing::gate::{self, Permission};
-use khactl_plan::nodes::fencing::{Leases, Remains, SETTLE_MS, Step, Verdict};
+use khactl_plan::nodes::fencing::restore::{CatchUp, Restored, RestoredPod};
+use khactl_plan::nodes::fencing::{Remains, Step, Verdict};
 use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
@@ -26,7 +26,8 @@ enum Control {
     NoMark,
     TrustsFailedCommand,
     NoBarrier,
-    IgnoresRestore,
+    KeepsRestoredPods,
+    ControllerStaysOn,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -90,8 +91,7 @@ struct World {
     backup: Option<Etcd>,
     /// When each is due, and its node.
     tasks: Vec<(u64, usize, Task)>,
-    restored_leases: Leases,
-    caught_up_ms: Option<u64>,
+    catch_up: Option<CatchUp>,
     serial: u64,
     deletions: u64,
 }
@@ -107,8 +107,7 @@ impl World {
             etcd: Etcd::default(),
             backup: None,
             tasks: Vec::new(),
-            restored_leases: Leases::default(),
-            caught_up_ms: None,
+            catch_up: None,
             serial: 0,
             deletions: 0,
         }
@@ -151,49 +150,56 @@ impl World {
                 }
             }
             53 => self.back_up_or_restore(),
+            54 | 55 if machine.link != Link::Cut => self.evict(index),
             _ => {}
         }
     }
 
-    fn back_up_or_restore(&mut self) {
-        let fencing = &self.leader.state.nodes.fencing;
-        let Some(backup) = self.backup else {
-            let is_steady = self.etcd.pod.is_some() && fencing.restore.is_none();
-            self.backup = is_steady.then_some(self.etcd);
-            return;
-        };
-        // A restore waits until the nodes that have been fenced have stopped.
-        let hears = |(name, machine): (&&str, &Machine)| {
-            let was_fenced = fencing.returned.contains_key(*name) || fencing.stops(name);
-            machine.link == Link::Whole || !was_fenced
-        };
-        if !NAMES.iter().zip(&self.machines).all(hears) {
-            return;
+    fn api_serves(&self) -> bool {
+        let restore = self.leader.state.nodes.fencing.restore;
+        restore.is_none_or(|restore| restore.pruned)
+    }
+
+    /// The kubelet stops the Pod, and then deletes it.
+    fn evict(&mut self, index: usize) {
+        if self.api_serves() && self.etcd.pod == self.machines[index].runs.zip(Some(index)) {
+            (self.etcd.pod, self.machines[index].runs) = (None, None);
         }
-        (self.etcd, self.backup) = (backup, None);
-        let origin = Origin {
-            restored_at_ms: 1,
-            former_hosts: BTreeMap::new(),
+    }
+
+    fn back_up_or_restore(&mut self) {
+        let Some(backup) = self.backup.take() else {
+            self.backup = Some(self.etcd);
+            return;
         };
-        let tokens = Vec::new();
-        self.leader.apply(Command::RecordOrigin { origin, tokens });
-        (self.restored_leases, self.caught_up_ms) = (Leases::default(), None);
+        self.etcd = backup;
+        let mut fences = self.leader.state.nodes.fencing.fences.clone();
+        if self.one_in(2) {
+            self.leader.state.nodes.fencing = Fencing::default();
+            self.leader.facts = NodeFacts::default();
+            self.tasks.clear();
+            fences.clear();
+        }
+        // A restore in place keeps the fences, with its own ID.
+        let id = self.leader.restore().id;
+        for fence in fences.values_mut() {
+            fence.id = id;
+        }
+        self.leader.state.nodes.fencing.fences = fences;
+        self.catch_up = None;
         // The API servers are stopped, which ends the requests on their way.
         self.tasks
             .retain(|(_, _, task)| !matches!(task, Task::Write(..)));
-        for (index, name) in NAMES.into_iter().enumerate() {
+        for index in 0..NAMES.len() {
             self.serial += 1;
             self.etcd.nodes[index].version = self.serial;
-            let machine = &mut self.machines[index];
-            machine.desired.stop |=
-                machine.booted_ms.is_some() && self.leader.state.nodes.fencing.stops(name);
             self.machines[index].blind_until_ms = self.leader.now_ms + (3 + self.below(20)) * 1_000;
         }
     }
 
     fn run_machine(&mut self, index: usize) {
         let (name, now_ms) = (NAMES[index], self.leader.now_ms);
-        let (syncs, probed) = (self.one_in(2), self.one_in(2));
+        let (syncs, probed, api_serves) = (self.one_in(2), self.one_in(2), self.api_serves());
         let (machine, leader) = (&mut self.machines[index], &mut self.leader);
         let is_reached = machine.booted_ms.is_some() && machine.link == Link::Whole;
         if probed && !is_reached && leader.facts.reach(name) == Reach::Answers {
@@ -203,11 +209,11 @@ impl World {
             return;
         };
         let (boot_id, node) = (booted_ms.to_string(), self.etcd.nodes[index]);
-        let sees_api = machine.link != Link::Cut && now_ms >= machine.blind_until_ms;
+        let sees_api = api_serves && machine.link != Link::Cut && now_ms >= machine.blind_until_ms;
         let obeys = self.control != Some(Control::NoGate);
         if is_reached {
             machine.desired.gate = gate::of(&leader.spec, &leader.state, name);
-            machine.desired.stop = leader.state.nodes.fencing.stops(name);
+            machine.desired.stop = leader.state.holds_node(name);
         }
         machine.has_consent |=
             match gate::permission(&machine.desired, &boot_id, now_ms - booted_ms) {
@@ -230,7 +236,13 @@ impl World {
             machine.lease += 1;
         }
         if is_reached {
+            let pods = StatefulPods {
+                restore: leader.state.unsettled_restore_name().unwrap_or_default(),
+                uids: machine.runs.iter().map(u64::to_string).collect(),
+                complete: true,
+            };
             leader.hear(name, &boot_id, |report| {
+                report.stateful_pods = Some(pods);
                 report.awaits_consent = !machine.has_consent;
                 report.stopped = machine.has_stopped;
                 report.healthy = has_kubelet && sees_api;
@@ -239,6 +251,11 @@ impl World {
     }
 
     fn run_statefulset(&mut self) {
+        let is_off = self.leader.state.nodes.fencing.restore.is_some()
+            && self.control != Some(Control::ControllerStaysOn);
+        if is_off || !self.api_serves() {
+            return;
+        }
         let index = usize::try_from(self.below(3)).unwrap();
         // The scheduler may not have seen the taint yet.
         if self.etcd.pod.is_none() && (!self.etcd.nodes[index].tainted || self.one_in(4)) {
@@ -250,22 +267,15 @@ impl World {
     fn run_leader(&mut self, index: usize) {
         let (name, now_ms) = (NAMES[index], self.leader.now_ms);
         let lease = self.machines[index].lease.to_string();
-        self.leader
-            .leases
-            .observe(name, Some(lease.clone()), now_ms);
-        self.restored_leases.observe(name, Some(lease), now_ms);
+        self.leader.leases.observe(name, Some(lease), now_ms);
         if !self.one_in(4) {
             return;
         }
         if let Some(consent) = self.leader.view().consents() {
             self.leader.apply(consent);
         }
-        let restore = self.leader.state.nodes.fencing.restore.as_ref();
-        if restore.is_some_and(|restore| restore.stopped.contains(name)) {
-            self.write_node(index, true, self.etcd.nodes[index].tainted);
-        }
         let fencing = &self.leader.state.nodes.fencing;
-        let is_stray = fencing.restore.is_none() && self.leader.view().is_alive(name);
+        let is_stray = self.leader.view().is_alive(name);
         match (fencing.fences.get(name).cloned(), self.leader.verdict(name)) {
             (Some(fence), _) if fence.stage != FenceStage::Begun => {
                 let skips = self.control == Some(Control::NoBarrier);
@@ -287,30 +297,34 @@ impl World {
     }
 
     fn settle_restore(&mut self) {
-        let Some(id) = self
-            .leader
-            .state
-            .nodes
-            .fencing
-            .restore
-            .as_ref()
-            .map(|one| one.id)
-        else {
+        let Some(restore) = self.leader.state.nodes.fencing.restore else {
             return;
         };
-        let now_ms = self.leader.now_ms;
-        let is_behind = !self
-            .leader
-            .view()
-            .behind_restore(&self.restored_leases)
-            .is_empty();
-        self.caught_up_ms = (!is_behind).then(|| self.caught_up_ms.unwrap_or(now_ms));
-        if self
-            .caught_up_ms
-            .is_some_and(|since_ms| now_ms >= since_ms + SETTLE_MS)
-            || self.control == Some(Control::IgnoresRestore)
-        {
-            self.leader.apply(FenceCommand::Settle { id });
+        let (id, prunes) = (restore.id, self.one_in(5));
+        let view = self.leader.view();
+        if restore.pruned {
+            let progress = self
+                .catch_up
+                .get_or_insert_with(|| CatchUp::new(restore, &view));
+            for (index, name) in NAMES.into_iter().enumerate() {
+                let own = self.etcd.pod.iter().filter(|(_, bound)| *bound == index);
+                let found = Restored {
+                    pod_uids: own.map(|(uid, _)| uid.to_string()).collect(),
+                    lease_version: self.machines[index].lease.to_string(),
+                    tainted: self.etcd.nodes[index].tainted,
+                };
+                progress.observe(&view, name, found);
+            }
+            if progress.is_complete(&view) {
+                self.leader.apply(FenceCommand::Settle { id });
+            }
+        } else if prunes {
+            self.etcd.pod.take_if(|(uid, index)| {
+                let (uid, node) = (uid.to_string(), NAMES[*index].to_owned());
+                !view.keeps(&RestoredPod::Readable { uid, node }, &BTreeSet::new())
+                    && self.control != Some(Control::KeepsRestoredPods)
+            });
+            self.leader.apply(FenceCommand::Pruned { id });
         }
     }
 
@@ -448,7 +462,8 @@ fn two_copies_of_a_pod_never_run_and_every_node_returns() {
         let mut world = World::new(seed, None);
         assert_eq!(world.run(), None, "seed {seed}");
         let fencing = &world.leader.state.nodes.fencing;
-        let is_calm = fencing.restore.is_none() && NAMES.iter().all(|name| !fencing.stops(name));
+        let is_calm =
+            fencing.restore.is_none() && NAMES.iter().all(|name| fencing.confirmed(name).is_none());
         assert!(is_calm && world.writers() == 1, "seed {seed}: {fencing:?}");
         deletions += world.deletions;
     }
@@ -457,13 +472,16 @@ fn two_copies_of_a_pod_never_run_and_every_node_returns() {
 
 #[test]
 fn without_any_one_defense_two_copies_run() {
-    use Control::{IgnoresRestore, NoBarrier, NoGate, NoMark, TrustsFailedCommand};
+    use Control::{
+        ControllerStaysOn, KeepsRestoredPods, NoBarrier, NoGate, NoMark, TrustsFailedCommand,
+    };
     for control in [
         NoGate,
         NoMark,
         TrustsFailedCommand,
         NoBarrier,
-        IgnoresRestore,
+        KeepsRestoredPods,
+        ControllerStaysOn,
     ] {
         let fails = |seed| World::new(seed, Some(control)).run().is_some();
         assert!((0..1_000).any(fails), "{control:?}");

@@ -24,8 +24,6 @@ pub(super) struct Input {
     pub encryption: Zeroizing<Vec<u8>>,
     /// A description for the operator, including the data's time.
     pub described: String,
-    /// The data's time, if it comes from a backup.
-    pub at_ms: Option<i64>,
     pub origin: Origin,
     /// The fingerprint of a backup's signer.
     pub signer: Option<String>,
@@ -56,7 +54,6 @@ pub(super) async fn load(
     Ok(Input {
         encryption: verified.contents.encryption()?,
         described: described(&verified),
-        at_ms: Some(verified.at_ms),
         origin: verified.origin,
         signer: Some(verified.manifest.signer),
         data: verified.data,
@@ -103,7 +100,6 @@ async fn load_replaced(
             revision: found.data.snapshot_revision,
         },
         signer: None,
-        at_ms: None,
         data: found.data,
         encryption: found.encryption,
         described,

@@ -190,7 +190,7 @@ async fn remove_stray_marks(member: &Member, spec: &ClusterSpec) -> Result<(), A
             let marked = objects.filter(|(_, object)| object.annotations.contains_key(FENCE_MARK));
             let names = marked.map(|(name, _)| name.clone());
             names
-                .filter(|name| !fencing.fences.contains_key(name) && fencing.restore.is_none())
+                .filter(|name| !fencing.fences.contains_key(name))
                 .filter(|name| view.is_alive(name))
                 .collect::<Vec<_>>()
         })
@@ -208,17 +208,11 @@ async fn remove_stray_marks(member: &Member, spec: &ClusterSpec) -> Result<(), A
 }
 
 fn describe(member: &Member, spec: &ClusterSpec, name: &str, progress: &Progress) -> Problem {
-    let (is_alive, is_back, is_restored) = with_view(member, spec, |view| {
-        let is_restored = view.state.nodes.fencing.restore.is_some();
-        (view.is_alive(name), view.is_back(name), is_restored)
+    let (is_alive, is_back) = with_view(member, spec, |view| {
+        (view.is_alive(name), view.is_back(name))
     });
     let pods = format!("see `kubectl get pods -A --field-selector spec.nodeName={name}`");
-    let (text, advice) = if is_restored {
-        (
-            "it is fenced, and waits for the other nodes to catch up with the restore",
-            "see `khactl node list`".to_owned(),
-        )
-    } else if is_alive && !is_back {
+    let (text, advice) = if is_alive && !is_back {
         (
             "it is fenced, but answers, and has not confirmed that it runs no Pods",
             "see `journalctl -u khanode` there. If it was never off, power it off now: its Pods may run twice".to_owned(),
