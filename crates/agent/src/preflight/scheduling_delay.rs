@@ -75,8 +75,13 @@ pub(super) fn finding(measured: &Measured, lease_ms: Option<u32>) -> Finding {
     } else {
         String::new()
     };
+    let thread = if refused.is_some() {
+        "an ordinary thread"
+    } else {
+        "a real-time thread"
+    };
     let text = format!(
-        "a real-time thread wakes up at most {} us late{round_trip}: this host supports {supported}",
+        "{thread} wakes up at most {} us late{round_trip}: this host supports {supported}",
         delay.lateness_us
     );
     let short = lease_ms.is_some_and(|lease_ms| !delay.supports(lease_ms));
@@ -149,6 +154,11 @@ mod tests {
         let result = finding(&measured(90, Some("EPERM")), Some(250));
         assert_eq!(result.level(), Level::Warning);
         assert!(result.finding.contains("EPERM"), "{}", result.finding);
+        assert!(
+            !result.finding.contains("real-time thread"),
+            "{}",
+            result.finding
+        );
     }
 
     #[tokio::test]
