@@ -121,7 +121,11 @@ fn spec(cx: &Cx<'_>) -> ProcessSpec {
 }
 
 /// Keeps an API client from starting while no API server is ready. It would exit repeatedly, and its restart backoff would grow.
+/// On a joining host, the other hosts' API servers are ready before the client's binary has arrived, so it also waits for the bundle.
 pub(crate) fn hold_without_api(cx: &Cx<'_>, component: &str, plan: Plan) -> Plan {
+    if let Some(why) = crate::host::etcd::args::undetermined(cx).filter(|_| !cx.host.etcd.started) {
+        return hold(cx, component, plan, why);
+    }
     // The balancer needs several checks to mark a new API server healthy, but tries all backends while none is healthy. The local probe
     // is therefore sufficient, and faster.
     let own = cx

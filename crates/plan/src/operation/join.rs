@@ -104,6 +104,13 @@ fn consensus(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
 }
 
 fn bundle(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    // Once the host is known to lack the bundle, only its own report ends the step.
+    if run
+        .record
+        .is_some_and(|(_, known)| known.step_began(BUNDLE))
+    {
+        return super::bootstrap::reported(cx, run, BUNDLE);
+    }
     let report = run.host.and_then(|host| cx.report(host.id));
     match report.and_then(|report| report.steps.get(BUNDLE)) {
         Some(Some(missing)) => Step::Wait(missing.clone(), None),

@@ -79,6 +79,11 @@ fn etcd_waits_for_its_bundle_so_that_a_join_causes_no_rollout() {
     }
     assert_eq!(cluster.host("cp2").etcd.stage, EtcdStage::Learner);
     assert!(!cluster.runs("cp2", ComponentName::Etcd));
+    let plan = cluster.plan("cp2");
+    for client in ["kube-scheduler", "kube-controller-manager"] {
+        let why = crate::fake::status(&plan, client).why();
+        assert!(why.contains("bundle"), "{client}: {why}");
+    }
 
     cluster.facts.get_mut("cp2").unwrap().etcd_version = Some("3.5.30".to_owned());
     cluster.settle(200, |_| 1);

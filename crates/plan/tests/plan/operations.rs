@@ -40,6 +40,31 @@ fn begin_join(cluster: &mut FakeCluster, number: u8) {
 }
 
 #[test]
+fn a_joiner_that_stops_reporting_has_not_fetched_its_bundle() {
+    use khactl_plan::operation::BUNDLE;
+
+    let mut cluster = at_level_1(3);
+    begin_join(&mut cluster, 4);
+    let (operation, _) = cluster.state.running(OperationKind::Join).unwrap();
+    for (step, state) in [
+        ("consensus", StepState::Finished),
+        (BUNDLE, StepState::Started),
+    ] {
+        cluster.propose(Command::RecordStep {
+            operation,
+            step: step.to_owned(),
+            state,
+            text: String::new(),
+        });
+    }
+    cluster.silent.extend([4_u64]);
+    for _ in 0..20 {
+        cluster.round();
+    }
+    assert!(!cluster.state.operations[&operation].finished(BUNDLE));
+}
+
+#[test]
 fn a_restart_that_would_lose_quorum_is_refused_and_one_without_a_second_instance_is_asked_about() {
     for (hosts, dead, component, host, expected) in [
         (3, None, Etcd, "", "safe"),

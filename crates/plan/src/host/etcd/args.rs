@@ -25,7 +25,7 @@ const STABLE_FLAGS_SINCE: Release = (3, 6, 0);
 
 /// Why the arguments are not known yet. A bundle can arrive between planning and starting, and a member that started without
 /// its release's flags would then need a rollout.
-pub(super) fn undetermined(cx: &Cx<'_>) -> Option<String> {
+pub(crate) fn undetermined(cx: &Cx<'_>) -> Option<String> {
     let bundle = cx.bundle(ComponentName::Etcd)?;
     (cx.state.feature_level > 0 && cx.facts.etcd_version.is_none())
         .then(|| format!("the manifest of the bundle {bundle} is missing or unreadable"))
