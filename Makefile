@@ -30,7 +30,7 @@ SHELLCHECKED := scripts/arm64 scripts/smoke packaging/check-libraries packaging/
   packaging/fence-agent scripts/bmc tests/bmc/recipe.sh \
   tests/tests/e2e/firewalld.sh tests/tests/e2e/nodes/registries.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
-  scripts/conformance scripts/debian-packages scripts/machine-* tests/conformance/*.sh
+  scripts/conformance scripts/debian-packages scripts/machine-* tests/conformance/*.sh scripts/vagrant scripts/vagrant-docker vagrant/docker/boot vagrant/docker/install-packages
 KHACTL_NODES ?= $(or $(KHACTL_WORKERS),2)
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
@@ -201,6 +201,6 @@ machine-test-node: $(if $(KHACTL_PROGRAMS),,build) kube ## join a QEMU machine w
 	@scripts/setup machine
 	@scripts/machine-node
 
-vagrant-test: package kube ## boot three hosts (KHACTL_HOSTS) and a client with Vagrant and libvirt, and switch off the VIP's holder
+vagrant-test: $(if $(KHACTL_PROGRAMS),,package) kube ## start three hosts with Vagrant (libvirt, or Docker without KVM), halt the VIP's holder and replace a host (as root)
 	@scripts/setup vagrant
 	@scripts/vagrant test

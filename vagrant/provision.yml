@@ -1,6 +1,41 @@
 ---
 # What Vagrant runs once all machines are up: the collection's own playbook, and kubectl for the client. The collection
 # must be installed: ansible-galaxy collection install --force ../ansible
+- name: Remove destroyed machines from the cluster, so that their replacements can join
+  hosts: khactl_hosts:khactl_managed_nodes
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tasks:
+    - name: Query the cluster status
+      khactl.cluster.sh:
+        cmd: khactl -o json status
+      register: status
+      changed_when: false
+      failed_when: false
+
+    # Only a machine without khactl (exit status 127) is certain to be new.
+    - name: Remove the predecessor of a new machine
+      when: status.rc == 127 and member | length > 0
+      delegate_to: "{{ member or inventory_hostname }}"
+      vars:
+        member: "{{ groups['khactl_hosts'] | map('extract', hostvars) | selectattr('status.rc', 'equalto', 0)
+          | map(attribute='inventory_hostname') | first | default('') }}"
+        is_node: "{{ 'khactl_managed_nodes' in group_names }}"
+      block:
+        - name: List the cluster's machines
+          khactl.cluster.sh:
+            cmd: khactl -o json {{ 'node list' if is_node else 'status' }}
+          register: listed
+          changed_when: false
+
+        - name: Remove the machine of the same name
+          ansible.builtin.command:
+            argv: [khactl, remove, "{{ inventory_hostname }}", --yes, --timeout, "{{ khactl_timeout_seconds }}s"]
+          throttle: 1
+          changed_when: true
+          when: inventory_hostname in (listed.stdout | from_json)['nodes' if is_node else 'hosts'] | map(attribute='name')
+
 - name: Deploy the control plane
   ansible.builtin.import_playbook: khactl.cluster.site
 
@@ -17,7 +52,7 @@
       run_once: true
       no_log: true
 
-- name: Install kubectl on the client
+- name: Install kubectl and the demo on the client
   hosts: clients
   gather_facts: false
   become: true
@@ -26,6 +61,14 @@
       ansible.builtin.copy:
         src: "{{ khactl_bundle_source }}/kubectl"
         dest: /usr/local/bin/kubectl
+        owner: root
+        group: root
+        mode: "0755"
+
+    - name: Copy failover-demo
+      ansible.builtin.copy:
+        src: failover-demo
+        dest: /usr/local/bin/failover-demo
         owner: root
         group: root
         mode: "0755"
