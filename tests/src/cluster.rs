@@ -42,15 +42,9 @@ impl Cluster {
     /// The same with another bundle than the one under test.
     #[track_caller]
     pub fn boot_with(name: &str, hosts: usize, bundle: &Path) -> Self {
-        Self::boot_from(name, hosts, bundle, &binaries::binaries_dir())
-    }
-
-    /// The same with khad, khavip and khactl from another directory.
-    #[track_caller]
-    pub(crate) fn boot_from(name: &str, hosts: usize, bundle: &Path, binaries_dir: &Path) -> Self {
         let options = LabOptions {
             hosts,
-            binaries_dir: Some(binaries_dir.to_owned()),
+            binaries_dir: Some(binaries::binaries_dir()),
             ..LabOptions::default()
         };
         Self::boot_lab(name, bundle, options)

@@ -4,11 +4,12 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use khactl_lab::Signal;
+use khactl_lab::{LabOptions, Role, Signal};
 use tempfile::TempDir;
 
 use crate::binaries::{binaries_dir, bundle, released_binaries};
 use crate::cluster::Cluster;
+use crate::node_agents::node_lab;
 
 /// On a host's own disk: the directory of the binaries that are installed there.
 const INSTALLED: &str = "/etc/khactl/installed";
@@ -61,9 +62,33 @@ impl MixedCluster {
     /// Boots the hosts.
     #[track_caller]
     pub fn boot(name: &str, hosts: usize, released: Version) -> Self {
+        Self::boot_lab(
+            name,
+            released,
+            LabOptions {
+                hosts,
+                ..LabOptions::default()
+            },
+        )
+    }
+
+    /// The same with nodes. Every host runs khanode.
+    #[track_caller]
+    pub fn boot_with_nodes(name: &str, hosts: usize, nodes: usize, released: Version) -> Self {
+        let khanode = released.binaries().join("khanode");
+        assert!(
+            khanode.is_file(),
+            "there is no {}: run `scripts/released` first",
+            khanode.display()
+        );
+        Self::boot_lab(name, released, node_lab(hosts, nodes, &bundle()))
+    }
+
+    #[track_caller]
+    fn boot_lab(name: &str, released: Version, mut options: LabOptions) -> Self {
         let launchers = tempfile::tempdir().expect("a directory for the launchers");
         let released = released.binaries();
-        for binary in ["khad", "khavip", "khactl"] {
+        for binary in ["khad", "khavip", "khactl", "khanode"] {
             let script = format!(
                 "#!/bin/sh\nat='{}'\n[ ! -e {INSTALLED} ] || read -r at <{INSTALLED}\nexec \"$at/{binary}\" \"$@\"\n",
                 released.display()
@@ -72,23 +97,31 @@ impl MixedCluster {
             fs::write(&file, script).expect("a launcher");
             fs::set_permissions(&file, Permissions::from_mode(0o755)).expect("its mode");
         }
+        options.binaries_dir = Some(launchers.path().to_owned());
         Self {
-            cluster: Cluster::boot_from(name, hosts, &bundle(), launchers.path()),
+            cluster: Cluster::boot_lab(name, &bundle(), options),
             _launchers: launchers,
         }
     }
 
-    /// Installs a version on a host and restarts khad there.
+    /// Installs a version on a host and restarts its agents, as the package does.
     #[track_caller]
     pub fn install(&self, host: &str, version: Version) {
         let cluster = &self.cluster;
         cluster.step(&format!("{host} gets khactl {}", version.number()));
-        cluster.stop_agent(host, Signal::TERM);
+        let is_member = cluster.host(host).layout().role == Role::ControlPlane;
+        if is_member {
+            cluster.stop_agent(host, Signal::TERM);
+        }
         cluster.write(
             host,
             INSTALLED,
             &format!("{}\n", version.binaries().display()),
         );
-        cluster.start_agent(host);
+        if is_member {
+            cluster.start_agent(host);
+        }
+        // The lab starts it again.
+        cluster.host(host).signal("khanode", Signal::TERM);
     }
 }

@@ -1,6 +1,7 @@
 //! A cluster of released binaries is upgraded host by host under a writer, and can go back until its feature level is raised.
 
 mod backups;
+mod nodes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -100,6 +101,7 @@ fn a_cluster_of_0_3_is_upgraded_host_by_host_and_downgrades_end_with_level_3() {
     let cluster = &mixed.cluster;
     cluster.form(&cluster.spec());
     let writer = Writer::start(cluster);
+    let availability = Availability::start(cluster);
     let raise = |option| cluster.khactl("cp1", &["upgrade", "features", option]);
     for host in ["cp1", "cp2"] {
         replace(&mixed, host, Version::Current);
@@ -134,6 +136,7 @@ fn a_cluster_of_0_3_is_upgraded_host_by_host_and_downgrades_end_with_level_3() {
     the_released_version_refuses_the_raised_log(&mixed, Version::V0_3);
     assert_eq!(cluster.component_pids("cp2"), before);
     writer.await_writes(WRITES);
+    availability.assert("the upgrade", MayFail::AT_MOVES);
     let (_, lost) = writer.verify(cluster);
     assert_eq!(lost, [""; 0], "acknowledged and lost");
 }
@@ -159,8 +162,16 @@ fn the_vip_moves_between_versions(name: &str, released: Version) {
     cluster.form(&cluster.spec());
     let oracle = Oracle::start(cluster.lab(), &[VIP.into()]).unwrap();
     let from = Duration::from_micros(now_us());
+    // 0.1.0 resets no connections.
+    let may_fail = if released == Version::V0_1 {
+        MayFail::outage(SOON)
+    } else {
+        MayFail::AT_MOVES
+    };
     for upgraded in ["cp1", "cp2"] {
-        replace(&mixed, upgraded, Version::Current);
+        cluster.serves_during(&format!("the upgrade of {upgraded}"), may_fail, || {
+            replace(&mixed, upgraded, Version::Current);
+        });
         for holder in ["cp1", "cp3"] {
             until(&format!("{holder} holds the VIP"), SOON, || {
                 cluster.khactl("cp1", &["vip", "transfer", holder]);

@@ -1,6 +1,6 @@
 //! Backups of a released version, and of a cluster that is upgraded from it, restore to a chosen second.
 
-use khactl_tests::{Cluster, MixedCluster, SOON, Share, Version, now_ms, until};
+use khactl_tests::{Cluster, MayFail, MixedCluster, SOON, Share, Version, now_ms, until};
 use serde_json::Value;
 
 use super::{HOSTS, lead, replace};
@@ -43,8 +43,10 @@ fn restore_across_the_upgrade(name: &str, released: Version) {
 
     cluster.step("the new version takes over, and sends copies to hosts that keep no lineage");
     let began_ms = newest_range_start(cluster);
-    replace(&mixed, "cp1", Version::Current);
-    lead(cluster, "cp1", HOSTS);
+    cluster.serves_during("the upgrade of cp1", MayFail::AT_MOVES, || {
+        replace(&mixed, "cp1", Version::Current);
+        lead(cluster, "cp1", HOSTS);
+    });
     seconds.push(write(cluster, 2));
     rotate(cluster, "cp1");
     seconds.push(write(cluster, 3));
