@@ -43,6 +43,8 @@ struct Metadata {
     creation_timestamp: Option<Time>,
     /// The end of the grace period.
     deletion_timestamp: Option<Time>,
+    /// Above 0 from a graceful deletion until the kubelet has completed it.
+    deletion_grace_period_seconds: i64,
 }
 
 impl Metadata {
@@ -89,7 +91,10 @@ impl Object {
 
     fn must_leave(&self, cordoned_s: i64) -> bool {
         let metadata = &self.metadata;
-        let stays = matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+        // An evicted Pod gets its final phase before the kubelet has unmounted its volumes and deleted it.
+        let has_ended = matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
+            && metadata.deletion_grace_period_seconds == 0;
+        let stays = has_ended
             || metadata
                 .annotations
                 .contains_key("kubernetes.io/config.mirror")
@@ -329,6 +334,10 @@ mod tests {
                 false,
             ),
             (json!({"status": {"phase": "Succeeded"}}), false),
+            (
+                json!({"metadata": {"deletionGracePeriodSeconds": 30}, "status": {"phase": "Failed"}}),
+                true,
+            ),
         ] {
             assert_eq!(
                 Object::deserialize(&pod).unwrap().must_leave(10),
