@@ -63,6 +63,9 @@ const REAP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long to wait for a process to exit after SIGKILL.
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
 
+/// An API server exits if a post-start hook takes 30 s, so on a saturated host it would never get ready with its startup weight.
+const YIELD_MAX_MS: u64 = 20_000;
+
 /// How long the requests in flight may take once etcd is stopping.
 const ETCD_REQUESTS_GRACE: Duration = Duration::from_millis(500);
 const ETCD_CLIENT_PORT: u16 = 2379;
@@ -214,7 +217,7 @@ impl Processes {
         let before = {
             let mut state = slot.state();
             state.starting_ms = Some(record::millis(khactl_sys::clock::boottime()));
-            state.serving = None;
+            state.full_weight = None;
             state.record.clone()
         };
         let launcher = self.0.launcher.clone();
@@ -302,20 +305,35 @@ impl Processes {
 
     /// Marks process `pid` as serving, which raises its CPU weight from the startup value.
     pub async fn mark_serving(&self, name: ComponentName, pid: u32) {
+        self.raise_weight(name, pid, true).await;
+    }
+
+    /// Raises the CPU weight of a process that does not serve yet, once it has yielded for long enough.
+    pub async fn limit_yielding(&self, name: ComponentName, process: &ProcessFact, now_ms: u64) {
+        if now_ms.saturating_sub(process.started_at_ms) >= YIELD_MAX_MS {
+            self.raise_weight(name, process.pid, false).await;
+        }
+    }
+
+    async fn raise_weight(&self, name: ComponentName, pid: u32, serves: bool) {
         // Do not wait for a stop or replacement that is in progress.
         let Ok(_guard) = self.slot(name).transition.try_lock() else {
             return;
         };
         {
             let mut state = self.slot(name).state();
-            let alive = state.live.as_ref().is_some_and(|fd| fd.pid() == pid);
-            if !alive || state.serving.replace(pid) == Some(pid) {
+            if state.live.as_ref().is_none_or(|fd| fd.pid() != pid) {
                 return;
             }
-            state.unproven = None;
+            if serves {
+                state.unproven = None;
+            }
+            if state.full_weight.replace(pid) == Some(pid) {
+                return;
+            }
         }
         let launcher = self.0.launcher.clone();
-        offload(move || launcher.mark_serving(name, pid)).await;
+        offload(move || launcher.raise_weight(name, pid)).await;
     }
 
     /// Records that khavip fenced the component at `killed_at_ms` (CLOCK_BOOTTIME) because this host was partitioned, so that the exit

@@ -207,9 +207,14 @@ impl HostLoop {
             .observer
             .observe(&self.agent, &self.prober, &inputs)
             .await;
+        let processes = &self.agent.processes;
         for (name, process) in &facts.processes {
             if facts.probes.get(name).is_some_and(|probe| probe.ready) {
-                self.agent.processes.mark_serving(*name, process.pid).await;
+                processes.mark_serving(*name, process.pid).await;
+            } else {
+                processes
+                    .limit_yielding(*name, process, time::boot_ms())
+                    .await;
             }
         }
         let mut plan = plan_host(&Cx {

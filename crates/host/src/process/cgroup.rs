@@ -28,7 +28,7 @@ const PARENT_WEIGHTS: Weights = Weights {
 pub(crate) enum Stage {
     /// Not serving yet.
     Starting,
-    /// Has served at least once.
+    /// Has served at least once, or has been starting for too long.
     Serving,
 }
 

@@ -18,8 +18,8 @@ pub(super) struct State {
     pub(super) record: Option<Record>,
     /// Set while the process runs.
     pub(super) live: Option<Arc<PidFd>>,
-    /// The PID that is known to be serving and has its full CPU weight.
-    pub(super) serving: Option<u32>,
+    /// The PID that has its full CPU weight.
+    pub(super) full_weight: Option<u32>,
     /// The PID that this supervisor started and has never seen serving. Its exit counts as a quick exit regardless of uptime.
     pub(super) unproven: Option<u32>,
     /// Set while the process is being stopped.

@@ -304,8 +304,8 @@ impl Launcher {
         cgroup::kill(&self.cgroup(name));
     }
 
-    /// Gives the serving process `pid` its full CPU weight.
-    pub(crate) fn mark_serving(&self, name: ComponentName, pid: u32) {
+    /// Gives process `pid` its full CPU weight.
+    pub(crate) fn raise_weight(&self, name: ComponentName, pid: u32) {
         cgroup::set_weights(&self.cgroup(name.into()), name, Stage::Serving);
         cgroup::set_autogroup_niceness(pid, name, Stage::Serving);
     }

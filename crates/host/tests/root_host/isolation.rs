@@ -62,22 +62,25 @@ async fn component_yields_until_it_serves() {
     let processes = processes_in(directory.path()).await;
     processes.ensure(sleeping(APISERVER)).await.unwrap();
     let pid = processes.facts()[&APISERVER].pid;
-    let niceness = || {
+    let niceness = |pid: u32| {
         let session = fs::read_to_string(format!("/proc/{pid}/autogroup")).unwrap();
         let (_, niceness) = session.trim().rsplit_once(' ').unwrap();
         niceness.parse::<i32>().unwrap()
     };
-    assert_eq!(niceness(), 3);
+    assert_eq!(niceness(pid), 3);
     // A different PID is ignored.
     processes.mark_serving(APISERVER, pid + 1).await;
-    assert_eq!(niceness(), 3);
+    assert_eq!(niceness(pid), 3);
     processes.mark_serving(APISERVER, pid).await;
-    assert_eq!(niceness(), -3);
+    assert_eq!(niceness(pid), -3);
     processes.stop(APISERVER, TIMEOUT).await.unwrap();
     processes.ensure(sleeping(APISERVER)).await.unwrap();
-    let again = processes.facts()[&APISERVER].pid;
-    let session = fs::read_to_string(format!("/proc/{again}/autogroup")).unwrap();
-    assert!(session.trim().ends_with(" 3"), "{session}");
+    let slow = &processes.facts()[&APISERVER];
+    for (after_ms, expected) in [(19_999, 3), (20_000, -3)] {
+        let now_ms = slow.started_at_ms + after_ms;
+        processes.limit_yielding(APISERVER, slow, now_ms).await;
+        assert_eq!(niceness(slow.pid), expected, "after {after_ms} ms");
+    }
     processes.stop(APISERVER, TIMEOUT).await.unwrap();
 }
 
