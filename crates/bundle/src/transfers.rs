@@ -32,6 +32,11 @@ impl Transfers {
         true
     }
 
+    /// A download is complete, so a later one of the same bundle counts from its first byte.
+    pub fn finish(&mut self) {
+        self.furthest.clear();
+    }
+
     /// The progress since `shown`, which is updated; `None` if there is less than a MiB of it.
     pub fn since(&self, shown: &mut String) -> Option<String> {
         (self.text != *shown).then(|| {
@@ -60,5 +65,7 @@ mod tests {
             assert!(transfers.reach(digest, mib << 20, 9 << 20));
             assert!(transfers.since(&mut shown).is_some());
         }
+        transfers.finish();
+        assert!(transfers.reach("a", 1 << 20, 9 << 20));
     }
 }

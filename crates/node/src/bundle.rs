@@ -208,6 +208,7 @@ async fn fetch(node: &Node, channel: Channel, wanted: &str) -> Result<()> {
     tokio::task::spawn_blocking(install)
         .await
         .context(FETCH)??;
+    node.transfers.send_modify(khactl_bundle::Transfers::finish);
     node.wake.notify_one();
     Ok(())
 }

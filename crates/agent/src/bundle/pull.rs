@@ -276,7 +276,13 @@ async fn fetch(
     let mut why = Vec::new();
     for (name, address) in &members {
         match fetch_from(cluster, wanted, *address, &received).await {
-            Ok(()) => return Ok(()),
+            Ok(()) => {
+                member
+                    .views
+                    .transfers
+                    .send_modify(khactl_bundle::Transfers::finish);
+                return Ok(());
+            }
             Err(reason) => why.push(format!("{name}: {reason}")),
         }
     }
