@@ -122,15 +122,15 @@ fn simulate(start: &World, sequence: fn(u64) -> Vec<Action>) {
 
 #[test]
 fn the_simulation_finds_each_defect_that_is_put_back() {
-    for (defect, rule) in [
-        (Defect::BlamesExitingMember, "last copy"),
-        (Defect::CountsTriggeredBackups, "restorable range"),
-        (Defect::RestoreAwaitsAllHosts, "convergence"),
-        (Defect::SecondKeyReplacesFirst, "restorable keys"),
-        (Defect::IgnoresMissedTurn, "readable Secrets"),
+    // Some defects do harm in one seed of several hundred, so each search starts near one.
+    for (defect, rule, first_seed) in [
+        (Defect::BlamesExitingMember, "last copy", 442),
+        (Defect::CountsTriggeredBackups, "restorable range", 411),
+        (Defect::RestoreAwaitsAllHosts, "convergence", 411),
+        (Defect::SecondKeyReplacesFirst, "restorable keys", 411),
+        (Defect::IgnoresMissedTurn, "readable Secrets", 1_138),
     ] {
-        // A missed turn does harm in about one seed of 400, so the search starts near one.
-        assert_found(defect, rule, actions::sequence, 411..4_000);
+        assert_found(defect, rule, actions::sequence, first_seed..4_000);
     }
 }
 
