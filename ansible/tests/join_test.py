@@ -27,6 +27,7 @@ class Join(unittest.TestCase):
             "slow": {"code": "KHA2063", "failures": 2},
             "stuck": {"code": "KHA2063", "failures": 9},
             "short": {"code": "KHA2063", "failures": 9, "khactl_timeout_seconds": 600},
+            "expired": {"code": "KHA2063 not ready after 30m", "failures": 9},
             "refused": {"code": "KHA2002", "failures": 9},
         }
         common = {
@@ -52,6 +53,6 @@ class Join(unittest.TestCase):
             passed, output = run([{"block": tasks, "environment": environment}], common, hosts)
             self.assertEqual(passed, {"quick", "slow"}, output)
             calls = {name: pathlib.Path(directory, name).read_text().count("secret-token") for name in hosts}
-        self.assertEqual(calls, {"quick": 1, "slow": 3, "stuck": 3, "short": 1, "refused": 1})
+        self.assertEqual(calls, {"quick": 1, "slow": 3, "stuck": 3, "short": 1, "expired": 1, "refused": 1})
         self.assertIn("error KHA2063", output)
         self.assertNotIn("secret-token", output)
