@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube build lab test test-all test-bench test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 test-arm64 docs machine-test machine-test-node vagrant-test
+.PHONY: help setup setup-build rocksdb kube build lab test test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 test-arm64 docs machine-test machine-test-node vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -26,7 +26,7 @@ PER_RELEASE := test(/^(cluster|supervision|config)::/)
 # Lab nodes and workers need Kubernetes 1.32 or newer.
 ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
-SHELLCHECKED := scripts/arm64 scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
+SHELLCHECKED := .ci/run scripts/arm64 scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
   packaging/fence-agent scripts/bmc tests/bmc/recipe.sh \
   tests/tests/e2e/firewalld.sh tests/tests/e2e/nodes/registries.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
@@ -68,6 +68,9 @@ test-arm64: build package-arm64 ## run three arm64 agents under qemu-user (as ro
 
 lab: build kube ## start three hosts and two nodes, kill the VIP holder, the leader and a node, print the outage of the API and of a web application
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
+
+test-build: setup rocksdb kube
+	@$(ENV); $(NEXTEST) --exclude khactl-bench --no-run
 
 test: setup rocksdb kube ## unit, property and root tests, and the short end-to-end tests (as root)
 	@scripts/test '$(QUICK)'
