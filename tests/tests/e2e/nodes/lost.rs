@@ -217,7 +217,7 @@ fn a_node_without_a_pod_network_gets_no_new_pods(cluster: &Cluster) {
 fn web_versions(cluster: &Cluster) -> String {
     kubectl(
         cluster,
-        "get pods -l=app=web -o=jsonpath={..resourceVersion}",
+        "get pods -l=app=web -o=jsonpath={.items[*].metadata.resourceVersion}",
     )
 }
 
