@@ -109,6 +109,7 @@ fn entry(term: u64, index: u64, command: &[u8]) -> Entry {
 
 /// Opens the store, retrying until the previous handle has closed it.
 fn reopen(dir: &TempDir) -> Result<(LogStore, StateMachine), Error> {
+    drop(AllClosed);
     let deadline = khactl_sys::clock::monotonic() + std::time::Duration::from_secs(30);
     loop {
         match open(dir) {
@@ -182,6 +183,8 @@ async fn a_store_with_a_newer_entry_fails_to_open_with_the_reason() {
         .await
         .expect("appended");
     drop((log, machine));
+    // An attempt to open rotates RocksDB's info log, which a store that is still closing may delete.
+    drop(AllClosed);
     let (store, closed) = loop {
         match Store::open(&config(&dir), &Replica::new(Last::default())) {
             Ok(opened) => break opened,
