@@ -79,8 +79,13 @@ fn long_a_routed_vip_serves_an_external_control_plane_and_a_missing_route_is_rep
     until("the status reports the unreachable VIP", SOON, || {
         cluster.problem(UNREACHABLE)
     });
+    until("a host that announces it takes over", SOON, || {
+        cluster.holders().into_iter().find(|host| host != "cp2")
+    });
+    cluster.put("without-the-announcement");
     cluster.sh("cp2", "birdc enable router4");
     cluster.await_no_problem(UNREACHABLE);
+    move_vip_to_cp2(&cluster);
 
     // The client's router prefers cp2's route until the address expires, and the reset must outlast that.
     cluster.step("the holder's khad and khavip freeze while BIRD keeps running");
