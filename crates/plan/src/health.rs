@@ -47,6 +47,9 @@ pub struct Health {
     pub hosts: BTreeMap<u64, Mark<Cause>>,
     /// Those of them that are avoided: at most a minority, and never the last API server.
     pub impaired: BTreeSet<u64>,
+    /// Those that would be impaired if no host had a bad network. Another host's bad links put no doubt on the measurement of a disk
+    /// or a CPU, so these too give up the VIP, the leaderships and the balancers' connections.
+    pub slow: BTreeSet<u64>,
     /// The bad links, by the lower and the higher host ID.
     pub links: BTreeMap<(u64, u64), Mark<LinkFault>>,
     /// The hosts on which clients could not reach the VIP.
@@ -66,8 +69,11 @@ pub struct Assessor {
     present_since_ms: BTreeMap<u64, u64>,
     hosts: Marks<u64, Cause>,
     links: Marks<(u64, u64), LinkFault>,
+    /// A link's second fault is confirmed, and recovers, independently of the first.
+    second_faults: Marks<(u64, u64), LinkFault>,
     clients: Marks<u64, ClientFault>,
     impaired: BTreeSet<u64>,
+    slow: BTreeSet<u64>,
 }
 
 impl Assessor {
@@ -95,7 +101,7 @@ impl Assessor {
                     .is_some_and(|host| host.role == Role::Witness),
             });
         }
-        let links = findings::links(&seen, spec);
+        let (links, second_faults) = findings::links(&seen, spec);
         let mut health = Health {
             acts: state.feature_level >= MOVES_LEVEL
                 && spec.failover.impaired_hosts == ImpairedHosts::Avoid,
@@ -107,8 +113,15 @@ impl Assessor {
             is_pending: self.links.is_settling(now_ms),
             pending_hosts: self.hosts.pending().clone(),
             impaired: BTreeSet::new(),
+            slow: BTreeSet::new(),
             observations,
         };
+        for (ends, second) in self.second_faults.update(second_faults, now_ms) {
+            let first = health.links.get_mut(&ends);
+            if let Some(first) = first.filter(|first| !first.fault.affects(Traffic::Etcd)) {
+                first.fault = LinkFault::Both(Box::new([first.fault.clone(), second.fault]));
+            }
+        }
         let is_member = |id: &u64| state.host_by_id(*id).is_some();
         health.hosts.retain(|id, _| is_member(id));
         health.clients.retain(|id, _| is_member(id));
@@ -117,21 +130,15 @@ impl Assessor {
             .retain(|(a, b), _| is_member(a) && is_member(b));
         self.impaired = self.choose_impaired(&health, state, now_ms);
         health.impaired.clone_from(&self.impaired);
+        self.slow = health.choose_slow(state, &self.slow);
+        health.slow.clone_from(&self.slow);
         health
     }
 
     /// If too many hosts look bad, those whose fault has ended are let go. If that is not enough, the measurement is in doubt, and
     /// nothing changes.
     fn choose_impaired(&self, health: &Health, state: &ClusterState, now_ms: u64) -> BTreeSet<u64> {
-        let minority = state.hosts.len().saturating_sub(1) / 2;
-        let observations = health.observations.iter();
-        let servers: BTreeSet<u64> = observations
-            .filter(|(_, (found, _))| found.runs_api)
-            .map(|(id, _)| *id)
-            .collect();
-        let can_spare = |hosts: &BTreeSet<u64>| {
-            hosts.len() <= minority && (servers.is_empty() || !servers.is_subset(hosts))
-        };
+        let can_spare = |hosts: &BTreeSet<u64>| health.can_spare(state, hosts);
         let marked: BTreeSet<u64> = health.hosts.keys().copied().collect();
         let recent = &self.hosts.recent(now_ms) & &marked;
         let before = &self.impaired & &marked;
@@ -156,6 +163,7 @@ impl Health {
             acts: false,
             hosts: BTreeMap::new(),
             impaired: BTreeSet::new(),
+            slow: BTreeSet::new(),
             links: BTreeMap::new(),
             clients: BTreeMap::new(),
             is_pending: false,
@@ -163,6 +171,36 @@ impl Health {
             observations: BTreeMap::new(),
         };
         &NONE
+    }
+
+    /// Whether the hosts are a minority, and another one runs an API server.
+    fn can_spare(&self, state: &ClusterState, hosts: &BTreeSet<u64>) -> bool {
+        let minority = state.hosts.len().saturating_sub(1) / 2;
+        let observations = self.observations.iter();
+        let servers: BTreeSet<u64> = observations
+            .filter(|(_, (found, _))| found.runs_api)
+            .map(|(id, _)| *id)
+            .collect();
+        hosts.len() <= minority && (servers.is_empty() || !servers.is_subset(hosts))
+    }
+
+    /// None, unless a host without any fault runs an API server. An unconfirmed finding keeps new hosts out, but lets none go.
+    fn choose_slow(&self, state: &ClusterState, before: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let marks = self.hosts.iter();
+        let slow: BTreeSet<u64> = marks
+            .filter(|(_, mark)| !matches!(mark.fault, Cause::Network(_)))
+            .map(|(id, _)| *id)
+            .collect();
+        let mut hosts = self.observations.iter();
+        let has_better =
+            hosts.any(|(id, (found, _))| found.runs_api && !self.hosts.contains_key(id));
+        if !has_better || !self.can_spare(state, &slow) {
+            BTreeSet::new()
+        } else if self.can_spare(state, &(&slow | &self.pending_hosts)) {
+            slow
+        } else {
+            &slow & before
+        }
     }
 
     pub fn observation(&self, host_id: u64) -> Option<&Observation> {

@@ -36,6 +36,8 @@ pub enum LinkFault {
     SlowEtcd {
         median_us: u32,
     },
+    /// Two faults on different ports. The first gives the name and the advice.
+    Both(Box<[Self; 2]>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,6 +133,7 @@ impl LinkFault {
             Self::Blocked(_) => "blocked",
             Self::Lossy { .. } => "lossy",
             Self::Slow { .. } | Self::SlowEtcd { .. } => "slow",
+            Self::Both(faults) => faults[0].name(),
         }
     }
 
@@ -145,6 +148,7 @@ impl LinkFault {
                 Traffic::Etcd => Port::Etcd,
                 Traffic::Api => Port::Api,
             }),
+            Self::Both(faults) => faults.iter().any(|fault| fault.affects(traffic)),
         }
     }
 
@@ -162,6 +166,7 @@ impl LinkFault {
             Self::Slow { .. } => format!(
                 "check {place} for overload; if the hosts are this far apart, set spec.vip.profile to wan"
             ),
+            Self::Both(faults) => faults[0].advice(place),
         }
     }
 }
@@ -170,6 +175,7 @@ impl LinkFault {
 impl fmt::Display for LinkFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Both(faults) => write!(f, "{}, and {}", faults[0], faults[1]),
             Self::Down => f.write_str("is down"),
             Self::LargePackets(None) => f.write_str("loses full-size packets"),
             Self::LargePackets(Some(bytes @ ..1_000)) => {

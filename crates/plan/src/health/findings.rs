@@ -7,7 +7,7 @@ use khactl_model::health::{LinkFact, Observation, Timing};
 use khactl_model::spec::ValidSpec;
 use std::collections::BTreeMap;
 
-use super::fault::{Cause, ClientFault, LinkFault, Port, Slowness};
+use super::fault::{Cause, ClientFault, LinkFault, Port, Slowness, Traffic};
 use super::marks::Finding;
 use super::samples::WINDOW_MS;
 
@@ -110,8 +110,8 @@ fn pairs<'s, 'a>(seen: &'s [Seen<'a>]) -> impl Iterator<Item = (&'s Seen<'a>, &'
     hosts.flat_map(move |(at, a)| seen[at + 1..].iter().map(move |b| (a, b)))
 }
 
-/// `seen` is ordered by ID.
-pub(super) fn links(seen: &[Seen<'_>], spec: &ValidSpec) -> Links {
+/// The fault of each link, and the slow etcd ports of links on which only other ports are blocked. `seen` is ordered by ID.
+pub(super) fn links(seen: &[Seen<'_>], spec: &ValidSpec) -> (Links, Links) {
     let timed: Vec<_> = pairs(seen)
         .filter_map(|(a, b)| Some((a, b, round_trips(a, b)?)))
         .collect();
@@ -169,22 +169,27 @@ pub(super) fn links(seen: &[Seen<'_>], spec: &ValidSpec) -> Links {
         };
         Some(fault)
     };
+    let mut second = Links::new();
     let find = |(a, b): (&Seen<'_>, &Seen<'_>)| {
+        let is_excused = is_overloaded(seen) || a.observation.busy || b.observation.busy;
         let finding = match (unreachable(a, b, api_failing_ms), slow(a, b)) {
+            (Some(blocked), Some(slow @ LinkFault::SlowEtcd { .. }))
+                if !blocked.affects(Traffic::Etcd) =>
+            {
+                second.insert((a.id(), b.id()), gradual(slow, is_excused));
+                sudden(blocked)
+            }
             // Checks time out on such a link, although no port is blocked.
             (
                 Some(LinkFault::Blocked(_)),
                 Some(fault @ (LinkFault::Lossy { .. } | LinkFault::Slow { .. })),
             )
             | (Some(fault), _) => sudden(fault),
-            (None, fault) => gradual(
-                fault?,
-                is_overloaded(seen) || a.observation.busy || b.observation.busy,
-            ),
+            (None, fault) => gradual(fault?, is_excused),
         };
         Some(((a.id(), b.id()), finding))
     };
-    pairs(seen).filter_map(find).collect()
+    (pairs(seen).filter_map(find).collect(), second)
 }
 
 /// Both ends measure the same round trips. The better figures count, so that both must agree.

@@ -105,6 +105,13 @@ impl Report<'_> {
         let mut advice = mark.fault.advice(&host.name);
         let done = if self.health.impaired.contains(&host_id) {
             self.done(|| self.roles_of(host))
+        } else if self.health.slow.contains(&host_id) {
+            self.done(|| {
+                format!(
+                    "khactl avoids it only in part, because another host has a bad network: {}",
+                    self.placement(&self.roles())
+                )
+            })
         } else {
             "nothing is moved, because too few other hosts are in better shape".to_owned()
         };

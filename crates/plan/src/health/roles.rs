@@ -69,7 +69,8 @@ struct Holding {
 impl Health {
     fn is_sound(&self, host_id: u64, faults: Faults) -> bool {
         let mark = self.hosts.get(&host_id);
-        !(self.impaired.contains(&host_id) && mark.is_some_and(|mark| faults.include(mark)))
+        let yields = self.impaired.contains(&host_id) || self.slow.contains(&host_id);
+        !(yields && mark.is_some_and(|mark| faults.include(mark)))
     }
 
     /// Like `is_sound`, but a candidate does not count as sound while its measurement is in doubt.
@@ -183,18 +184,32 @@ impl Health {
         if state.restore_stops_api() || state.running(OperationKind::Recover).is_some() {
             return None;
         }
-        let why = match self.active_cause(leader) {
-            Some(_) => host_text(self, state, leader)?,
-            None if self.is_pending => return None,
-            None => self.bad_link(state, leader, traffic)?,
+        let why = if !self.is_sound(leader, Faults::Active) {
+            host_text(self, state, leader)?
+        } else if self.is_pending {
+            return None;
+        } else {
+            self.bad_link(state, leader, traffic)?
         };
-        let (voters, _) = self.voters(state, traffic);
+        let (voters, quorum) = self.voters(state, traffic);
+        // A blocked etcd port is confirmed later than the leader's fault may be, and etcd drops writes during a transfer that fails.
+        let gets_votes = |id: u64| {
+            let answers = |voter: &&&Host| {
+                let link = self
+                    .observation(id)
+                    .and_then(|found| found.links.get(&voter.id));
+                link.is_none_or(|link| link.etcd.failing_ms < VOTE_MS)
+            };
+            voters.iter().filter(answers).count() >= quorum
+        };
         let own = self.leading(state, leader, traffic, Faults::Active);
         let (_, to) = self
             .successors(state, leader)
             .filter(|host| voters.iter().any(|voter| voter.id == host.id))
             .filter(|host| !state.is_drained(host.id))
-            .filter(|host| traffic == Traffic::Agents || !self.is_suspect(host.id))
+            .filter(|host| {
+                traffic == Traffic::Agents || (!self.is_suspect(host.id) && gets_votes(host.id))
+            })
             .map(|host| (self.leading(state, host.id, traffic, Faults::Marked), host))
             .filter(|(leading, _)| leading.has_quorum && *leading > own)
             .min_by_key(|(leading, host)| {
@@ -255,7 +270,7 @@ impl Health {
             .hosts
             .get(&server)
             .is_some_and(|mark| matches!(mark.fault, Cause::Network(_)));
-        (is_network || self.is_sound(server, faults))
+        (is_network || !self.impaired.contains(&server) || self.is_sound(server, faults))
             && self.connects(balancer, server, Traffic::Api, faults)
             && leader.is_none_or(|leader| self.connects(server, leader, Traffic::Etcd, faults))
     }
@@ -329,11 +344,11 @@ impl Health {
         holder: u64,
     ) -> Option<Handover> {
         let lost = self.clients.get(&holder).filter(|mark| mark.is_active);
-        let why = match (lost, self.active_cause(holder)) {
+        let why = match (lost, self.is_sound(holder, Faults::Active)) {
             (Some(mark), _) => mark.fault.describe(&state.host_by_id(holder)?.name),
-            (None, Some(_)) => host_text(self, state, holder)?,
-            (None, None) if self.is_pending => return None,
-            (None, None) => self
+            (None, false) => host_text(self, state, holder)?,
+            (None, true) if self.is_pending => return None,
+            (None, true) => self
                 .bad_link(state, holder, Traffic::Etcd)
                 .or_else(|| self.bad_link(state, holder, Traffic::Api))?,
         };
@@ -348,6 +363,12 @@ impl Health {
             .filter(|host| {
                 self.observation(host.id)
                     .is_some_and(|found| found.can_hold_vip)
+            })
+            // Such a host may have confirmed its fault already, and would hand the VIP straight back.
+            .filter(|host| lost.is_some() || !self.pending_hosts.contains(&host.id))
+            // So would a host with bad links, which seems to reach etcd's leader while that is unknown.
+            .filter(|host| {
+                lost.is_some() || leader.is_some() || self.stands_well(host.id, Faults::Marked)
             })
             .filter(|host| match self.gateway_answers(host.id) {
                 Some(true) => true,

@@ -253,6 +253,96 @@ fn the_last_api_server_is_never_impaired() {
     assert!(problems(&world)[0].contains("nothing is moved"));
 }
 
+#[test]
+fn a_slow_host_gives_up_its_roles_while_another_has_a_bad_network() {
+    for faults in [
+        [ApiPort(3, 2), Down(1, 2), Cpu(1)],
+        [Mtu(2, 1), Mtu(2, 3), Disk(1)],
+    ] {
+        for earlier in [&[], &faults[..2]] {
+            let mut world = after(earlier, false);
+            world.set(&faults);
+            world.pass(15_000);
+            assert_eq!((world.holder, world.leader), (3, 3), "{faults:?}");
+            let (health, state) = (&world.health[&3], &world.cluster.state);
+            assert!(!health.impaired.contains(&1));
+            assert!(health.avoided(state, 3).keys().eq(&[1, 2]));
+            assert!(problems(&world)[0].contains("cp3 has the VIP"));
+            // A wrong measurement of the third host that is never confirmed.
+            world.set(&[&faults[..], &[Disk(3)]].concat());
+            world.pass(4_000);
+            assert!(world.health[&3].pending_hosts.contains(&3));
+            assert_eq!(world.health[&3].slow, [1].into());
+        }
+    }
+}
+
+#[test]
+fn a_slow_host_keeps_its_clients_if_the_only_other_server_has_a_bad_network() {
+    for link in [Mtu, EtcdPort] {
+        let world = after(&[link(2, 1), link(2, 3), Disk(1)], true);
+        let (health, state) = (&world.health[&1], &world.cluster.state);
+        assert_eq!(world.moves, [0_u64; 0], "{:?}", link(2, 1));
+        assert!(health.avoided(state, 1).keys().eq(&[2]), "{:?}", link(2, 1));
+    }
+}
+
+#[test]
+fn the_vip_does_not_return_to_a_faulty_host_while_the_new_leader_is_unknown() {
+    let mut world = World::new(3, true);
+    // The first host hears from the others a second late.
+    world.seed = 748_324_458_727_484_416;
+    world.set(&[Lossy(2, 1), Lossy(2, 3), StuckDisk(1)]);
+    world.pass(15_000);
+    assert_eq!((world.holder, world.leader, world.moves.len()), (1, 3, 4));
+}
+
+#[test]
+fn etcds_leadership_is_not_offered_to_a_member_that_would_get_no_votes() {
+    let mut world = World::new(3, false);
+    world.holder = 3;
+    world.set(&[EtcdPort(2, 1), EtcdPort(2, 3), Mtu(1, 2), Mtu(1, 3)]);
+    world.pass(3_000);
+    assert!(world.health[&1].impaired.contains(&1));
+    assert_eq!(world.moves, [0_u64; 0]);
+}
+
+#[test]
+fn the_vip_does_not_return_to_a_host_that_has_confirmed_its_fault_first() {
+    let mut world = World::new(3, true);
+    world.seed = 1_615_268_300_894_815_980;
+    world.set(&[
+        EtcdPort(3, 1),
+        EtcdPort(3, 2),
+        Disk(1),
+        Mtu(1, 2),
+        Mtu(1, 3),
+    ]);
+    world.pass(15_000);
+    assert_eq!((world.holder, world.moves.len()), (2, 1));
+}
+
+#[test]
+fn a_blocked_port_does_not_hide_that_the_link_is_slow_for_etcd() {
+    let both = [ApiPort(1, 2), SlowEtcd(1, 2)];
+    let mut world = after(&both[..1], false);
+    world.set(&both);
+    world.pass(5_000);
+    assert_eq!(world.leader, 1, "a median must be confirmed");
+    world.pass(5_000);
+    assert_eq!(world.leader, 3);
+    // A backup excuses a new fault, but not a confirmed one.
+    let busy = [both[0], both[1], Busy(1)];
+    assert_eq!(after(&busy, false).leader, 1);
+    world.set(&busy);
+    world.pass(20_000);
+    let problem = &problems(&world)[0];
+    assert!(
+        problem.contains("blocks the API server's port, and has a round trip of 400 ms"),
+        "{problem}"
+    );
+}
+
 fn faults(hosts: u64) -> impl Strategy<Value = Vec<Fault>> {
     let fault = (0..12_usize, 1..=hosts, 1..hosts, any::<bool>()).prop_map(
         move |(kind, a, step, to_all)| {
