@@ -16,6 +16,7 @@ pub(crate) mod full;
 pub(crate) mod histories;
 pub(crate) mod lineage;
 mod monitor;
+pub(crate) mod newer;
 mod private_etcd;
 mod private_process;
 mod prune;
@@ -26,6 +27,7 @@ mod schedule;
 mod shipper;
 pub(crate) mod source;
 mod spool;
+pub(crate) mod stateful_pods;
 pub(crate) mod targets;
 pub(crate) mod work;
 

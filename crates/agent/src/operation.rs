@@ -15,6 +15,7 @@ pub(crate) mod join;
 pub(crate) mod leave;
 pub(crate) mod maintenance;
 pub(crate) mod manifests;
+mod pod_forecast;
 pub(crate) mod pools;
 mod progress;
 pub(crate) mod reboot;

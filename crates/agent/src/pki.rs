@@ -7,6 +7,7 @@ pub(crate) mod health_client;
 pub(crate) mod issue;
 pub(crate) mod kubeconfig;
 pub(crate) mod new_keys;
+pub(crate) mod notes;
 pub(crate) mod oidc;
 pub(crate) mod renewal;
 mod trust;

@@ -28,8 +28,8 @@ pub use archive::{
     write_archive,
 };
 pub use catalog::{
-    Ancestor, Catalog, Chain, Fork, Gap, History, Point, REFILL_REVISIONS_MAX, Range, Retention,
-    Tail,
+    Ancestor, Catalog, Chain, Cutoff, Cutoffs, End, Fork, Gap, History, Newest, Point,
+    REFILL_REVISIONS_MAX, Range, Retention, Tail,
 };
 pub use error::{Error, Result};
 pub use fold::{Folded, fold, open_segment, read_changes};

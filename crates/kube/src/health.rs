@@ -3,6 +3,7 @@
 mod advice;
 mod backend;
 mod rollout;
+mod stateful_sets;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,6 +22,7 @@ pub use advice::{
     hosts_without_node, ignored_policies, no_addons, node_restriction_dropped, routes_to_endpoints,
 };
 pub use rollout::Rollouts;
+pub use stateful_sets::stuck_stateful_sets;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";

@@ -1,5 +1,5 @@
 //! Keeps the kubelets of removed nodes out. Kubernetes cannot revoke a certificate, so an admission policy refuses their users.
-//! The policy's annotation is the only record of these names.
+//! The policy's annotation lists these names, and the caller keeps a copy, because a restore takes the policy back in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,27 +22,30 @@ const CLIENT_REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningre
 const NAMES_MAX: usize = 1_000;
 
 /// When each name was removed, in seconds since the Unix epoch.
-type Removals = BTreeMap<String, i64>;
+pub type Removals = BTreeMap<String, i64>;
 
-/// Adds `removed` to the policy, and corrects it. `is_recorded` tells whether khactl runs a node of that name again.
+/// Adds `removed` and the `forgotten` removals to the policy, corrects it, and returns its list. `is_recorded` tells whether khactl
+/// runs a node of that name again.
 pub async fn update(
     api: &Api,
     removed: &BTreeSet<&str>,
+    forgotten: Removals,
     is_recorded: impl Fn(&str) -> bool,
     now_s: i64,
-) -> Result<(), ApiError> {
+) -> Result<Removals, ApiError> {
     let [policy_path, binding_path] = [
         "validatingadmissionpolicies",
         "validatingadmissionpolicybindings",
     ]
     .map(|resource| format!("/apis/{GROUP}/{resource}/{NAME}"));
     let stored: Option<Value> = api.find(&policy_path).await?;
-    if stored.is_none() && removed.is_empty() {
-        return Ok(());
+    if stored.is_none() && removed.is_empty() && forgotten.is_empty() {
+        return Ok(forgotten);
     }
     let stored = stored.unwrap_or_default();
     let text = stored["metadata"]["annotations"][ANNOTATION].as_str();
     let mut removals: Removals = serde_json::from_str(text.unwrap_or_default()).unwrap_or_default();
+    removals.extend(forgotten);
     if !removals.is_empty() {
         let requests: Vec<Value> = api.list(CLIENT_REQUESTS).await?;
         for (name, at_s) in requests.iter().filter_map(kubeadm_join) {
@@ -69,7 +72,7 @@ pub async fn update(
         });
         api.apply::<IgnoredAny>(&binding_path, &binding).await?;
     }
-    Ok(())
+    Ok(removals)
 }
 
 fn add(removals: &mut Removals, removed: &BTreeSet<&str>, now_s: i64) {
@@ -177,9 +180,11 @@ mod tests {
             })
         };
         requests(&[]);
-        update(&api, &[].into(), |_| false, 0).await.unwrap();
+        update(&api, &[].into(), [].into(), |_| false, 0)
+            .await
+            .unwrap();
         assert_eq!(server.lock().unwrap().objects.len(), 1);
-        update(&api, &["n1", "n2", "n3"].into(), |_| false, 60)
+        update(&api, &["n1", "n2", "n3"].into(), [].into(), |_| false, 60)
             .await
             .unwrap();
         assert_eq!(lists(), [r#"["n1","n2","n3"]"#, "[]"]);
@@ -190,10 +195,18 @@ mod tests {
             request("system:bootstrap:abcdef", "n1", before),
             request("system:bootstrap:abcdef", "n2", after),
         ]);
-        update(&api, &[].into(), |name| name == "n3", 180)
+        let list = update(&api, &[].into(), [].into(), |name| name == "n3", 180)
             .await
             .unwrap();
         assert_eq!(lists(), [r#"["n1"]"#, r#"["n3"]"#]);
+
+        // A restore goes back to before the first removal.
+        server.lock().unwrap().objects.clear();
+        requests(&[]);
+        update(&api, &[].into(), list, |_| false, 240)
+            .await
+            .unwrap();
+        assert_eq!(lists(), [r#"["n1","n3"]"#, "[]"]);
     }
 
     #[test]

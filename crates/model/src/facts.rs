@@ -81,11 +81,14 @@ pub struct Facts {
 pub struct RecoveryFact {
     /// The recovery's id in the journal.
     pub operation: u64,
-    /// Why the revision could not be bumped, so that the data is recovered in place; `None`: it was.
+    /// Why the revision could not be bumped, so that etcd itself drops the other members, on a copy; `None`: it was.
     pub not_bumped: Option<String>,
     /// The revision up to which the data is that of the former cluster; 0 if it is not known.
     #[serde(default)]
     pub revision: i64,
+    /// Why etcd's log could not be replayed, so that the data is that of the database file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_fault: Option<String>,
 }
 
 /// The CAs in this host's `balancer.health.caFile`.

@@ -1,8 +1,10 @@
 //! Finds and stops the containers of khanode's runtime.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use khactl_model::nodes::StatefulPods;
+use khactl_model::nodes::{Desired, StatefulPods};
+use khactl_plan::node_host::Process;
 use khactl_plan::nodes::fencing::restore::set_of;
 use khactl_sys::clock::monotonic;
 use serde_json::Value;
@@ -13,6 +15,8 @@ use crate::{handlers, tool};
 
 /// A drain has already given the evictable Pods their own grace periods.
 const GRACE: Duration = Duration::from_secs(5);
+/// So many UIDs fit into a report beside those of the running Pods.
+const ON_DISK_MAX: usize = 750;
 
 /// The containers and sandboxes of all runtime handlers.
 pub(crate) fn ids(config: &Config) -> Vec<String> {
@@ -23,17 +27,23 @@ pub(crate) fn ids(config: &Config) -> Vec<String> {
     ids
 }
 
-/// The report after `restore`. It reads the containers' OCI configurations, so it works while containerd does not.
+/// The report during an unsettled restore. It reads the containers' OCI configurations, so it works while containerd does not.
 pub(crate) fn stateful_pods(
     config: &Config,
-    restore: &str,
-    kubelet_is_outdated: bool,
-) -> StatefulPods {
+    desired: &Desired,
+    kubelet: &Process,
+) -> Option<StatefulPods> {
     let mut pods = StatefulPods {
-        restore: restore.to_owned(),
-        complete: !kubelet_is_outdated,
+        restore: desired.unsettled_restore.clone()?,
+        complete: !kubelet.is_outdated(),
         ..StatefulPods::default()
     };
+    if desired.holds_kubelet() {
+        pods.complete = !kubelet.is_running();
+        if pods.complete {
+            pods.on_disk = pods_on_disk(config);
+        }
+    }
     for id in ids(config) {
         let text = tool::text(handlers::task(config, &id).join("config.json"));
         let Ok(container) = serde_json::from_str::<Value>(&text) else {
@@ -42,7 +52,26 @@ pub(crate) fn stateful_pods(
         };
         pods.uids.extend(stateful_uid(&container));
     }
-    pods
+    Some(pods)
+}
+
+/// The kubelet creates these entries with a Pod's first container, so a Pod without them has written nothing. If there are too many
+/// directories, the oldest are left out, because they are likely to be orphans.
+fn pods_on_disk(config: &Config) -> BTreeSet<String> {
+    let root = config.kubelet("pods");
+    let started = |uid: String| {
+        let files = ["etc-hosts", "containers"].map(|name| root.join(&uid).join(name));
+        let at = files
+            .iter()
+            .find_map(|file| file.metadata().ok()?.modified().ok())?;
+        Some((at, uid))
+    };
+    let by_age: BTreeSet<_> = tool::names_in(&root)
+        .into_iter()
+        .filter_map(started)
+        .collect();
+    let newest = by_age.into_iter().rev().take(ON_DISK_MAX);
+    newest.map(|(_, uid)| uid).collect()
 }
 
 /// The UID of the container's Pod, if a StatefulSet may own that. A static Pod's is a hash without hyphens, which the API never has.
@@ -107,6 +136,24 @@ async fn runc(config: &Config, args: &[&str]) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_held_node_reports_the_started_pods_on_its_disk() {
+        let root = tempfile::tempdir().unwrap();
+        let config = Config::below(root.path());
+        for path in ["a/etc-hosts", "b/containers/app/1", "c/volumes/token"] {
+            config.put(&format!("var/lib/kubelet/pods/{path}"), "");
+        }
+        for (hold_kubelet, expected) in [(Some(true), "ab"), (Some(false), ""), (None, "")] {
+            let desired = Desired {
+                unsettled_restore: Some("1".to_owned()),
+                hold_kubelet,
+                ..Desired::default()
+            };
+            let pods = stateful_pods(&config, &desired, &Process::default()).unwrap();
+            assert_eq!(String::from_iter(pods.on_disk), expected);
+        }
+    }
 
     #[test]
     fn only_pods_of_the_api_with_an_ordinal_may_be_stateful() {

@@ -30,6 +30,7 @@ mod registries;
 mod render;
 mod reset;
 mod runtime;
+mod saved_images;
 mod service;
 mod settings;
 mod standard_socket;

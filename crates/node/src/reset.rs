@@ -33,8 +33,9 @@ const KUBELET_ENTRIES: [&str; 16] = [
     "pod_status_manager_state",
     "graceful_node_shutdown_state",
 ];
-const DATA_ENTRIES: [&str; 17] = [
+const DATA_ENTRIES: [&str; 18] = [
     CONSENT,
+    crate::saved_images::INDEX,
     "containerd",
     "containerd.toml",
     "registries",

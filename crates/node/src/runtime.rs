@@ -181,9 +181,7 @@ fn report_selection(node: &Node, desired: &Desired, observed: &Observation, plan
 }
 
 fn report_stateful_pods(node: &Node, desired: &Desired, observed: &Observation) {
-    let is_outdated = observed.facts.kubelet.is_outdated();
-    let restore = desired.unsettled_restore.as_ref();
-    let pods = restore.map(|restore| containers::stateful_pods(&node.config, restore, is_outdated));
+    let pods = containers::stateful_pods(&node.config, desired, &observed.facts.kubelet);
     node.update_report(|report| report.stateful_pods = Some(pods.unwrap_or_default()));
 }
 

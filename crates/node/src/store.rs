@@ -13,7 +13,8 @@ use tonic::transport::Endpoint;
 use tonic_prost::ProstCodec;
 
 use crate::config::Config;
-use crate::error::{NodeError, Result};
+use crate::error::{Context, NodeError, Result};
+use crate::saved_images::{self, Descriptor};
 use crate::{bundle, tool, volumes};
 
 const NAMESPACE: &str = "k8s.io";
@@ -25,12 +26,6 @@ const BLOBS: &str = "io.containerd.content.v1.content/blobs";
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 // The fields of containerd's image service that khanode uses.
-#[derive(Clone, prost::Message)]
-struct ListRequest {
-    #[prost(string, repeated, tag = "1")]
-    filters: Vec<String>,
-}
-
 #[derive(Clone, prost::Message)]
 struct ListResponse {
     #[prost(message, repeated, tag = "1")]
@@ -47,37 +42,44 @@ struct Listed {
     target: Option<Descriptor>,
 }
 
-#[derive(Clone, prost::Message)]
-struct Descriptor {
-    #[prost(string, tag = "2")]
-    digest: String,
-}
-
 /// The call is also containerd's health check.
 async fn list(config: &Config) -> Option<Vec<Listed>> {
     let address = format!("unix://{}", config.runtime("containerd.sock").display());
-    let mut client = Grpc::new(Endpoint::from_shared(address).ok()?.connect().await.ok()?);
+    let mut client = Grpc::new(Endpoint::from_shared(address).ok()?.connect().await.ok()?)
+        .max_decoding_message_size(usize::MAX);
     client.ready().await.ok()?;
-    let mut request = Request::new(ListRequest {
-        filters: vec![format!("labels.\"{ARCHIVE}\"")],
-    });
+    let mut request = Request::new(());
     let namespace = MetadataValue::from_static(NAMESPACE);
     request
         .metadata_mut()
         .insert("containerd-namespace", namespace);
     let method = PathAndQuery::from_static("/containerd.services.images.v1.Images/List");
-    let codec = ProstCodec::<ListRequest, ListResponse>::default();
+    let codec = ProstCodec::<(), ListResponse>::default();
     let response = client.unary(request, method, codec).await.ok()?;
     Some(response.into_inner().images)
 }
 
-pub(crate) async fn observe(config: &Config, snapshotter: &str, running: bool) -> Store {
-    let listed = if running {
+/// Also returns the content of [`saved_images::INDEX`], if containerd answers.
+pub(crate) async fn observe(
+    config: &Config,
+    snapshotter: &str,
+    running: bool,
+) -> (Store, Option<String>) {
+    let mut listed = if running {
         let answer = tokio::time::timeout(CALL_TIMEOUT, Box::pin(list(config))).await;
         answer.ok().flatten()
     } else {
         None
     };
+    let index = listed.as_mut().map(|images| {
+        let others: Vec<_> = images
+            .extract_if(.., |one| !one.labels.contains_key(ARCHIVE))
+            .collect();
+        let targets = others
+            .iter()
+            .filter_map(|one| Some((&*one.name, one.target.as_ref()?)));
+        saved_images::index(&targets.collect())
+    });
     let root = config.data("containerd");
     let snapshots = root.join(format!("io.containerd.snapshotter.v1.{snapshotter}"));
     let mut targets = listed
@@ -94,13 +96,16 @@ pub(crate) async fn observe(config: &Config, snapshotter: &str, running: bool) -
         pinned: image.labels.contains_key(PINNED),
         name: image.name,
     };
-    Store {
+    let store = Store {
         has_database: !is_lost(&root.join(METADATA).join("meta.db")),
         has_content: !is_empty(&root.join(BLOBS).join("sha256")),
         images: listed.map(|images| images.into_iter().map(stored).collect()),
         lacks_files,
         rebuild_requested: config.data(REBUILD_REQUEST).is_file(),
-    }
+        saved_images: tool::names_in(config.data(saved_images::SAVED)),
+        has_unimported_images: !is_empty(&config.data(saved_images::UNIMPORTED)),
+    };
+    (store, index)
 }
 
 /// containerd takes an empty database for a new one.
@@ -122,17 +127,32 @@ pub(crate) async fn import(
     snapshotter: &str,
 ) -> Result<()> {
     tracing::info!("importing the image {}", image.name);
+    let archive = bundle::directory(config, bundle).join(&image.file);
+    import_archive(config, &archive, snapshotter).await?;
+    label(config, &image.name, "pinned", &image.archive).await
+}
+
+/// containerd checks the digests, so a damaged image does not return.
+pub(crate) async fn import_saved(config: &Config, id: &str, snapshotter: &str) -> Result<()> {
+    let action = "import an image that was saved from containerd's rebuild";
+    let imported = match saved_images::pack(config, id).await.context(action) {
+        Ok(archive) => import_archive(config, &archive, snapshotter).await,
+        Err(error) => Err(error),
+    };
+    saved_images::finish(config, id, imported.is_ok()).context(action)?;
+    imported
+}
+
+async fn import_archive(config: &Config, archive: &Path, snapshotter: &str) -> Result<()> {
     let mut args = vec!["import", "--snapshotter", snapshotter];
     // containerd 2 otherwise uses its transfer service, which unpacks only for the default snapshotter.
     let help = images(config, &["import", "--help"]).await?;
     if help.contains("--local") {
         args.push("--local");
     }
-    let archive = bundle::directory(config, bundle).join(&image.file);
     let archive = archive.display().to_string();
     args.push(&archive);
-    images(config, &args).await?;
-    label(config, &image.name, "pinned", &image.archive).await
+    images(config, &args).await.map(drop)
 }
 
 /// The kubelet may then delete the image.
@@ -157,6 +177,8 @@ async fn images(config: &Config, args: &[&str]) -> Result<String> {
 /// Deletes what containerd has created; its directory may be a disk with other files. containerd and all containers must have stopped.
 pub(crate) async fn clear(config: &Config) -> Result<()> {
     let root = config.data("containerd");
+    saved_images::save(config, &root.join(BLOBS))
+        .context("save the images that were imported by hand")?;
     // The database goes first, so that the next facts show an interrupted deletion.
     let mut paths = vec![
         root.join(METADATA),
@@ -218,10 +240,10 @@ mod tests {
         }
         config.put(&format!("data/containerd/{METADATA}/meta.db"), "pages");
         config.put(&format!("data/containerd/{BLOBS}/sha256/a"), "layer");
-        let found = observe(&config, "native", false).await;
+        let (found, _) = observe(&config, "native", false).await;
         assert!(found.has_database && found.has_content);
         clear(&config).await.unwrap();
-        let found = observe(&config, "native", false).await;
+        let (found, _) = observe(&config, "native", false).await;
         assert!(!found.has_database && !found.has_content);
         assert_eq!(kept.map(|path| tool::text(config.host(path))), ["kept"; 2]);
     }

@@ -57,13 +57,16 @@ pub enum Effect {
     /// Starts the process, or replaces one that has other inputs.
     Start(Daemon),
     Stop(Daemon),
-    /// Stops everything, and deletes containerd's images and containers. It never touches a volume.
+    /// Stops everything, and deletes containerd's images and containers. It saves the images that were imported by hand, and never
+    /// touches a volume.
     ResetRuntime,
     /// Imports an image of a bundle, and pins it.
     Import {
         bundle: String,
         image: Image,
     },
+    /// Imports one of [`Store::saved_images`].
+    ImportSaved(String),
     Unpin(String),
     /// Removes a file below the kubelet's directory, which the kubelet creates again.
     RemoveKubeletFile(&'static str),
@@ -131,10 +134,15 @@ pub fn plan_node(desired: &Desired, facts: &Facts, history: &History, now_ms: u6
             .extend((!plan.settled).then_some(Effect::StopAll));
         return plan;
     }
+    // First, so that no other fault of the node prevents it.
+    if desired.holds_kubelet() && facts.kubelet.is_running() {
+        plan.effects.push(Effect::Stop(Daemon::Kubelet));
+    }
     let holds_turn = desired.switch && facts.extensions.is_incomplete();
     plan.settled = converge(&cx, &mut plan.effects) && !holds_turn;
     plan.problems = problems::all(&cx);
     plan.advisories = extensions::advisories(&cx);
+    plan.advisories.extend(problems::unimported_images(&cx));
     plan.imported = images::has_wanted(&cx);
     plan
 }
@@ -266,7 +274,7 @@ fn kubelet(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
         effects.push(Effect::DiscardCredentials);
         return false;
     }
-    if process.digest.is_none() {
+    if process.digest.is_none() || cx.desired.holds_kubelet() {
         return false;
     }
     if facts.lacks_standard_socket {

@@ -18,7 +18,7 @@ use khactl_model::spec::{AddressPrefix, ClusterSpec, ControlPlaneNodes, PodNetwo
 use khactl_model::state::{ClusterState, Host, Role};
 
 pub use desired::{Assignment, Common, config, peers};
-pub use objects::{labels, needs_fresh_objects, pod_range_changes, taints};
+pub use objects::{RemovedNodes, labels, needs_fresh_objects, pod_range_changes, taints};
 pub use pulls::pulls;
 
 const REPORT_PROBLEMS_MAX: usize = 8;

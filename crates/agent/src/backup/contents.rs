@@ -209,7 +209,10 @@ impl Contents {
             .map(|(file, content)| (&file.path, sha256_hex(content)))
             .collect();
         let mut secrets = self.state.secrets.clone();
-        secrets.retain(|name, _| !super::lineage::SECRETS.contains(&name.as_str()));
+        secrets.retain(|name, _| {
+            !super::lineage::SECRETS.contains(&name.as_str())
+                && !name.starts_with(khactl_model::state::NOTE_SECRET)
+        });
         let keys = (
             &self.state.authorities,
             secrets,

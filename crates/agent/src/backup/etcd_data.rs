@@ -6,6 +6,8 @@
 //! etcd/replaced-N    data that was set aside; only an operator deletes it, because it may be the last good copy
 //! ```
 
+mod copy;
+pub(crate) mod recovery;
 pub(crate) mod replaced;
 pub(crate) mod trial;
 
@@ -13,20 +15,17 @@ use khactl_host::etcd::Snapshot;
 use khactl_host::files::{self, Attributes, Owner};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, RecoveryFact};
-use khactl_model::spec::ValidSpec;
 use khactl_plan::maintenance::backup::restore::is_unserved_copy;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use super::private_etcd::DATA;
-use super::rebuild::{Data, EtcdTools, SNAPSHOT, etcd_error};
-use super::work::{self, WorkDir, require_space};
-use super::{ProgressText, blocking, io_error, managed_spec};
+use super::rebuild::{SNAPSHOT, etcd_error};
+use super::work::{self, WorkDir};
+use super::{blocking, io_error};
 use crate::config::Config;
 use crate::error::{AgentError, host_error};
-use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
 use crate::time;
 
@@ -215,104 +214,6 @@ fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Res
     sync(root)
 }
 
-/// Replaces the data with a copy that has one member and a higher revision. On failure it records the reason, and etcd then drops the
-/// other members in place. etcd must be stopped.
-///
-/// # Errors
-/// A file system operation fails.
-pub(crate) async fn recover(
-    agent: &Agent,
-    cluster: &Cluster,
-    operation: u64,
-) -> Result<(), AgentError> {
-    let (config, spec) = (&*agent.config, &managed_spec(CONTEXT, &cluster.state())?);
-    let Some(host) = cluster.host() else {
-        return Ok(());
-    };
-    let mark = async |member: &Path, not_bumped, revision| {
-        let text = serde_json::to_vec(&RecoveryFact {
-            operation,
-            not_bumped,
-            revision,
-        })
-        .expect("it has text keys alone");
-        let written = files::write(member.join(RECOVERY), text, Attributes::mode(0o600)).await;
-        written.map_err(|error| host_error(CONTEXT, &error))
-    };
-    let prepare = async {
-        let work = WorkDir::new(config)?;
-        let tools = EtcdTools::of(spec, &agent.digests, &work).await?;
-        let data = snapshot_of_copy(&config.data("etcd").join(MEMBER), work, &tools).await?;
-        let member = (host.name.as_str(), host.etcd_peer_url());
-        // Data that is over the quota must be recovered too.
-        let rebuilt = data
-            .rebuild_any_size(
-                &tools,
-                spec,
-                (member.0, &member.1),
-                &ProgressText::default(),
-            )
-            .await?;
-        mark(&rebuilt.member, None, data.snapshot_revision).await?;
-        stage(config, &rebuilt.member, host.etcd.generation).await
-    };
-    match prepare.await {
-        Ok(()) => replace(cluster, host.etcd.generation).await,
-        Err(error) => {
-            tracing::warn!(refused = %error, "etcd's revision cannot be bumped; its data is recovered in place");
-            let member = config.data("etcd").join(MEMBER);
-            let revision = stored_revision(agent, spec, &member).await.unwrap_or_else(|error| {
-                tracing::warn!(refused = %error, "the recovered revision is not known; continuous backup needs a new full backup");
-                0
-            });
-            mark(&member, Some(error.cause), revision).await
-        }
-    }
-}
-
-/// The revision in a stopped member's database, read without a copy. Replaying the log can only add to it, so the recovered data
-/// equals the former cluster's at least this far. etcd's revision after its restart may already include new writes.
-async fn stored_revision(
-    agent: &Agent,
-    spec: &ValidSpec,
-    member: &Path,
-) -> Result<i64, AgentError> {
-    let work = WorkDir::new(&agent.config)?;
-    let tools = EtcdTools::find(spec, &agent.digests).await?;
-    tools.revision_of(&work, &member.join("snap/db")).await
-}
-
-/// The database file alone lacks the newest writes. A copy is started instead, so that etcd replays its write-ahead log.
-async fn snapshot_of_copy(
-    member: &Path,
-    work: WorkDir,
-    tools: &EtcdTools,
-) -> Result<Data, AgentError> {
-    let size = tree_size(member);
-    require_space(CONTEXT, &work.path(""), 2 * size)?;
-    let (copy, user) = (work.create_dir("copy", tools.user)?.join(DATA), tools.user);
-    let from = member.to_owned();
-    let copied = blocking(move || {
-        create_dir(&copy, user).and_then(|()| copy_tree(&from, &copy.join(MEMBER), user))
-    });
-    copied
-        .await
-        .map_err(|error| io_error(CONTEXT, member, &error))?;
-    let etcd = tools
-        .start(&work, "copy", size, "", &["--force-new-cluster"])
-        .await?;
-    let snapshot = etcd.client.snapshot().await.map_err(etcd_error)?;
-    let (snapshot_revision, highest_revision) = (snapshot.before.revision, snapshot.revision_after);
-    save_snapshot(snapshot, &work, tools.user).await?;
-    etcd.stop().await;
-    work::remove(&work.path("copy"));
-    Ok(Data {
-        work,
-        snapshot_revision,
-        highest_revision,
-    })
-}
-
 async fn save_snapshot(
     mut snapshot: Snapshot,
     work: &WorkDir,
@@ -373,7 +274,7 @@ fn copy_tree(from: &Path, to: &Path, owner: Owner) -> io::Result<()> {
         let (kind, copy) = (entry.file_type()?, to.join(entry.file_name()));
         if kind.is_dir() {
             copy_tree(&entry.path(), &copy, owner)?;
-        } else if kind.is_file() {
+        } else if kind.is_file() && !is_spare_log(&copy) {
             fs::copy(entry.path(), &copy)?;
             chown(&copy, Some(owner.uid), Some(owner.gid))?;
             sync(&copy)?;
@@ -389,7 +290,15 @@ fn tree_size(path: &Path) -> u64 {
         Ok(found) if found.is_dir() => tree_size(&entry.path()),
         found => found.map_or(0, |found| found.len()),
     };
-    entries.map(size).sum()
+    entries
+        .filter(|entry| !is_spare_log(&entry.path()))
+        .map(size)
+        .sum()
+}
+
+/// etcd allocates its next log file in advance. It holds no data.
+fn is_spare_log(path: &Path) -> bool {
+    path.ends_with("wal/0.tmp") || path.ends_with("wal/1.tmp")
 }
 
 fn sync(path: &Path) -> io::Result<()> {

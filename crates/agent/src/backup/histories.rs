@@ -1,6 +1,7 @@
-//! Backups that another cluster with this cluster's ID has written to a target: the problem in `status`, and deleting them.
+//! Backups that another cluster with this cluster's ID has written to a target, or that a restore has passed over: the problems
+//! in `status`, and deleting them.
 
-use khactl_backup::{Ancestry, Catalog, Entry, History};
+use khactl_backup::{Ancestry, Catalog, Cutoffs, Entry, History};
 use khactl_errors::codes;
 use khactl_model::spec::BackupSpec;
 use khactl_model::status::Problem;
@@ -58,7 +59,46 @@ pub(super) async fn report(
     member.backup.note(&target.id, Activity::History, found);
 }
 
-/// Deletes the foreign history with the timeline `id` from every target, and returns a line for each.
+/// Sets or clears a target's problem about data that a restore has passed over. Returns whether it could tell.
+pub(super) async fn report_newer(
+    member: &Member,
+    target: &BackupTarget,
+    ancestry: &Ancestry,
+) -> bool {
+    let (record, cutoffs) = (
+        &member.cluster.record,
+        member.cluster.state().note::<Cutoffs>(),
+    );
+    let mut newest = None;
+    if !cutoffs.is_empty() {
+        let read = target
+            .with(|backend| async move { Catalog::read(&*backend, &record.cluster_id).await });
+        let Ok(catalog) = read.await else {
+            return false;
+        };
+        newest = catalog.passed_over(ancestry, &cutoffs).newest();
+    }
+    let host = target
+        .id
+        .split_once('@')
+        .map_or("a control-plane host", |(_, host)| host);
+    let found = newest.map(|newest| Problem {
+        code: codes::NEWER_BACKUPS.to_owned(),
+        host: record.host_name.clone(),
+        subject: target.id.clone(),
+        text: format!("target {} holds newer data than a restore has used, up to {newest}", target.id),
+        advice: format!(
+            "to return to that data, and undo every change since the restore, run `khactl backup restore {} --history {id}` on \
+             {host}. To discard it, run `khactl backup delete-history {id}`. Until then, it is not pruned",
+            target.location,
+            id = newest.id
+        ),
+    });
+    member.backup.note(&target.id, Activity::Newer, found);
+    true
+}
+
+/// Deletes the foreign history or the newer data with the timeline `id` from every target, and returns a line for each.
 ///
 /// # Errors
 /// etcd does not answer, no target has it, a target has no backup of this cluster, it is not `confirmed`, or a target fails.
@@ -84,7 +124,7 @@ pub(crate) async fn delete(
     for target in targets {
         match lineage::read_checked(cluster, target, &ancestry).await {
             Ok((catalog, _)) => {
-                let part = deletable(&catalog, &ancestry, id, &target.id)?;
+                let part = deletable(&catalog, &ancestry, &cluster.state().note(), id, &target.id)?;
                 found.extend(part.map(|(history, objects)| (target, history, objects)));
             }
             Err(error) => unlisted.push(format!(
@@ -146,10 +186,11 @@ pub(crate) async fn delete(
     Ok(deleted.chain(unlisted).collect())
 }
 
-/// The foreign history with the timeline `id`, provided that the target keeps a backup of this cluster without it.
+/// The foreign history or the newer data with the timeline `id`, provided that the target keeps a backup of this cluster without it.
 fn deletable(
     catalog: &Catalog,
     ancestry: &Ancestry,
+    cutoffs: &Cutoffs,
     id: &str,
     target: &str,
 ) -> Result<Option<(History, Catalog)>, AgentError> {
@@ -161,7 +202,12 @@ fn deletable(
             let mut fulls = objects.fulls.iter();
             history.id == id || fulls.any(|(full, _)| Some(full.timeline) == timeline)
         });
-    if found.is_some() && catalog.own(ancestry).fulls.is_empty() {
+    let newer = catalog.passed_over(ancestry, cutoffs);
+    // Data that was passed over goes only once the restored cluster has a full backup of its own.
+    let own = catalog.own(ancestry).without_undecided(ancestry, cutoffs);
+    let is_newer = newer.newest().is_some_and(|newest| newest.id == id);
+    let found = found.or_else(|| is_newer.then(|| (newer.describe(false), newer)));
+    if found.is_some() && own.fulls.is_empty() {
         let cause = format!("target {target} would be left without a backup of this cluster");
         let advice = "run `khactl backup create` first; nothing was changed";
         return Err(AgentError::new(

@@ -80,7 +80,7 @@ impl Past {
     }
 }
 
-fn stored(cluster: &Cluster, state: &ClusterState) -> Option<Past> {
+pub(super) fn stored(cluster: &Cluster, state: &ClusterState) -> Option<Past> {
     Past::stored(state, &cluster.sealing_keys.of(state))
 }
 
@@ -193,12 +193,16 @@ pub(super) async fn update(cluster: &Cluster) {
 
 /// The secrets for a cluster that is restored from this backup on a clean host.
 pub(crate) fn inherited(verified: &Verified) -> [(&'static str, Vec<u8>); 2] {
+    past_of(verified).encode()
+}
+
+pub(super) fn past_of(verified: &Verified) -> Past {
     let (contents, full) = (&verified.contents, &verified.manifest.description);
     let mut past = Past::stored(&contents.state, &contents.sealing).unwrap_or_default();
     past.append(full.timeline, full.revision, full.created_at_ms);
     let archived = merged(past.lineage.records, &Record::parse_all(&full.lineage));
     past.lineage = Lineage::inherit(verified.history.inheritance(&archived));
-    past.encode()
+    past
 }
 
 /// `repeated` is newest first, and may be ahead of `records`.

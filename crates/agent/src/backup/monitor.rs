@@ -17,11 +17,14 @@ const PROBE_EVERY: Duration = Duration::from_secs(20);
 const REPROBE_AFTER: Duration = Duration::from_secs(5);
 /// Each attempt lists the whole target, and may download an archive.
 const PRUNE_RETRY_MS: u64 = 5 * 60_000;
+/// The search for newer data lists the whole target, so the pause after it is this many times as long as the search.
+const SEARCH_PAUSE_FACTOR: u64 = 100;
 
 /// Never returns. Prunes first: the retention may have been lowered because the target is full.
 pub(super) async fn run(member: &Member, spec: &BackupSpec, target: &BackupTarget) {
     let cluster_id = &member.cluster.record.cluster_id;
     let (mut failed_before, mut prune_due_ms) = (false, Some(0));
+    let mut search_due_ms = 0;
     loop {
         let (ancestry, is_complete) = lineage::known(&member.cluster).await;
         let probe = async {
@@ -56,6 +59,13 @@ pub(super) async fn run(member: &Member, spec: &BackupSpec, target: &BackupTarge
         }
         if failure.is_none() && is_complete {
             histories::report(member, spec, target, &ancestry).await;
+            let began_ms = time::boot_ms();
+            if began_ms >= search_due_ms && histories::report_newer(member, target, &ancestry).await
+            {
+                search_due_ms = began_ms + (time::boot_ms() - began_ms) * SEARCH_PAUSE_FACTOR;
+            }
+        } else {
+            search_due_ms = 0;
         }
         let delay = if failed_before {
             REPROBE_AFTER

@@ -74,6 +74,7 @@ async fn delete_expired(
     };
     let is_recent = is_recent_restore(spec, cluster.restored_at_ms, time::wall_ms());
     let catalog = catalog
+        .without_undecided(ancestry, &cluster.state().note())
         .without_shared(ancestry, cluster.restored_at_ms, is_recent)
         .without_unconfirmed(ancestry, &checked);
     let expired = &catalog.prunable(&retention, cluster_id, ancestry);

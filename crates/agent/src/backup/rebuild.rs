@@ -8,6 +8,7 @@ use khactl_errors::{chain, codes};
 use khactl_host::etcd::{EtcdClient, KeyChange};
 use khactl_model::spec::ValidSpec;
 use khactl_plan::maintenance::backup::revision_bump;
+use khactl_plan::nodes::fencing::restore::StoredPods;
 use khactl_plan::spec::encryption::storage_prefix;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -54,6 +55,7 @@ pub(crate) struct Rebuilt {
     /// The size of its database.
     pub bytes: u64,
     pub nodes: Vec<String>,
+    pub pods: StoredPods,
     pub secrets: usize,
     pub warnings: Vec<String>,
 }
@@ -172,6 +174,9 @@ impl Data {
             bytes,
             nodes: client
                 .keys(&format!("{prefix}minions/"))
+                .await
+                .map_err(etcd_error)?,
+            pods: super::stateful_pods::of_spec(client, spec)
                 .await
                 .map_err(etcd_error)?,
             secrets: client

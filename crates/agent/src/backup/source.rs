@@ -64,6 +64,8 @@ pub(crate) struct Verified {
     pub at_ms: i64,
     /// The history that it was chosen from; empty for a single archive.
     pub history: Catalog,
+    /// When that was listed; 0 for a single archive.
+    pub listed_at_ms: i64,
     pub warnings: Vec<String>,
 }
 
@@ -111,6 +113,7 @@ impl Verified {
                 revision: description.revision,
             },
             history: Catalog::default(),
+            listed_at_ms: 0,
             at_ms: description.created_at_ms,
             manifest,
             contents,
@@ -127,6 +130,7 @@ async fn verify_target(
 ) -> Result<Verified, AgentError> {
     let failed = |error: khactl_backup::Error| backup_error(CONTEXT, &error);
     let cluster_id = cluster_in(target, wanted.cluster_id.as_deref()).await?;
+    let listed_at_ms = crate::time::wall_ms();
     let mut all = Catalog::read(target, &cluster_id).await.map_err(failed)?;
     let (ancestry, scratch) = (&wanted.ancestry, work.path(DOWNLOAD));
     let is_own = wanted.history.is_none() && !ancestry.is_empty();
@@ -194,7 +198,7 @@ async fn verify_target(
         )
     }));
     verified.warnings.extend(checked.warning());
-    verified.history = catalog;
+    (verified.history, verified.listed_at_ms) = (catalog, listed_at_ms);
     Ok(verified)
 }
 

@@ -5,8 +5,9 @@ use khactl_backup::{
 };
 use khactl_errors::codes;
 use khactl_model::spec::{BackupSpec, S3Spec, TargetSpec, ValidSpec};
-use khactl_model::state::Role;
+use khactl_model::state::{ClusterState, Role};
 use khactl_model::status::Problem;
+use khactl_pki::SealingKey;
 use khactl_plan::etcd_quota_bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -226,10 +227,20 @@ pub(crate) fn credentials(
     name: &str,
     bucket: &S3Spec,
 ) -> Result<S3Credentials, AgentError> {
+    credentials_in(&cluster.state(), &cluster.sealing(), name, bucket)
+}
+
+/// [`credentials`] from a cluster's state, or a backup's.
+pub(super) fn credentials_in(
+    state: &ClusterState,
+    sealing: &SealingKey,
+    name: &str,
+    bucket: &S3Spec,
+) -> Result<S3Credentials, AgentError> {
     if bucket.instance_credentials {
         return Ok(S3Credentials::Instance);
     }
-    let (state, secret) = (cluster.state(), credentials_name(name));
+    let secret = credentials_name(name);
     if !state.secrets.contains_key(&secret) {
         let advice = format!("run `khactl backup credentials set {name} -f FILE`");
         return Err(AgentError::new(
@@ -239,7 +250,7 @@ pub(crate) fn credentials(
             advice,
         ));
     }
-    let text = issue::secret(&state, &cluster.sealing(), &secret)?;
+    let text = issue::secret(state, sealing, &secret)?;
     parse_credentials(&String::from_utf8_lossy(&text))
 }
 

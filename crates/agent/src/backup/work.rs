@@ -39,7 +39,20 @@ pub(crate) fn usable_space(path: &Path) -> u64 {
 /// # Errors
 /// Disk space is insufficient.
 pub(crate) fn require_space(context: &str, path: &Path, needed: u64) -> Result<(), AgentError> {
-    let usable_space = usable_space(path);
+    require(context, path, needed, usable_space(path))
+}
+
+/// [`require_space`] for a recovery, which may use the reserve because the cluster is down without it.
+pub(super) fn require_space_with_reserve(
+    context: &str,
+    path: &Path,
+    needed: u64,
+) -> Result<(), AgentError> {
+    let free = network::disk_space(path).map_or(0, |space| space.free);
+    require(context, path, needed, free)
+}
+
+fn require(context: &str, path: &Path, needed: u64, usable_space: u64) -> Result<(), AgentError> {
     if needed <= usable_space {
         return Ok(());
     }

@@ -328,6 +328,7 @@ pub(super) async fn create_cluster(
     let mut nodes: Vec<_> = std::mem::take(&mut seed.nodes).into_iter().collect();
     // This host may be a former node.
     nodes.retain(|(name, node)| *name != host_name && node.address != address);
+    let removed_nodes = std::mem::take(&mut seed.removed_nodes);
     let mut maintenance = std::mem::take(&mut seed.maintenance);
     maintenance.retain(|marked| nodes.iter().any(|(name, _)| name == marked));
     let pools = std::mem::take(&mut seed.pools).restore_commands();
@@ -394,6 +395,12 @@ pub(super) async fn create_cluster(
                 .cluster
                 .propose(actor, RecordCommand::Restore { records }.into())
                 .await?;
+        }
+        for command in removed_nodes
+            .into_iter()
+            .flat_map(RecordCommand::remove_unrecorded)
+        {
+            member.cluster.propose(actor, command.into()).await?;
         }
         for command in pools {
             member.cluster.propose(actor, command.into()).await?;

@@ -2,13 +2,15 @@
 //!
 //! ```text
 //! check ─ leases ─ consensus ─ members ─ etcd ─ kube-apiserver ─ … ─ vip
-//!         │        │           └ etcd restarts as a single member with its existing data
+//!         │        │           └ etcd restarts as a single member on a copy of its data
 //!         │        └ one write: this host alone votes, the others are removed, the lease gets a new key
 //!         └ wait until all leases granted by the other hosts have expired (docs/internals/lease.md, M4)
 //! ```
 //!
 //! A lost host cannot be distinguished from a partitioned one, so the operator must have powered the others off. Recovery is refused if
 //! any of them responds. A former host that returns learns from this one that it was removed, and cleans up.
+
+mod losses;
 
 use futures::future::join_all;
 use khactl_errors::codes;
@@ -17,6 +19,7 @@ use khactl_model::facts::Facts;
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::LEASE_S_MS;
 use khactl_plan::cluster::agreement::NO_MAJORITY_ADVICE;
+use khactl_plan::maintenance::backup::loss_without_log;
 use khactl_plan::maintenance::copies::{Copies, DataCopy, better_host};
 use khactl_proto::entry;
 use std::net::SocketAddr;
@@ -28,7 +31,8 @@ use super::follow::Follower;
 use super::init::{me, warn_about_vip};
 use super::progress::Progress;
 use super::{applied, lock_membership, resumable};
-use crate::backup::etcd_data;
+use crate::backup::etcd_data::{self, recovery};
+use crate::backup::{ProgressText, managed_spec};
 use crate::error::AgentError;
 use crate::lifecycle::{copies, post_removal};
 use crate::operation::ProgressSender;
@@ -54,13 +58,14 @@ pub(super) const ETCD_PEER_PORT: u16 = 2380;
 const STOP_OTHERS: &str = "shut the other hosts down and keep their disks, or copy /var/lib/khactl/etcd from each to a safe place and \
     then run `khactl reset --force` there";
 
-/// Runs or resumes a recovery.
+/// Runs or resumes a recovery. A `dry_run` ends after the checks and their warnings.
 ///
 /// # Errors
 /// A check or a step failed. Nothing changes before the `consensus` step; after it, running the command again resumes.
 pub(crate) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
+    dry_run: bool,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
@@ -84,6 +89,15 @@ pub(crate) async fn run(
         unreported,
     )
     .filter(|_| resumes);
+    if dry_run {
+        if earlier.is_none() {
+            Box::pin(check(agent, &member, actor, &progress)).await?;
+        }
+        progress
+            .done("the checks have passed, and have changed nothing")
+            .await;
+        return Ok(());
+    }
     let (id, first) = match earlier {
         Some(id) => (id, "check"),
         None => (
@@ -97,6 +111,13 @@ pub(crate) async fn run(
         .await?;
     let recovery =
         etcd_data::recovery_of(&agent.config.data("etcd")).filter(|found| found.operation == id);
+    if let Some(found) = &recovery
+        && let Some(fault) = &found.log_fault
+    {
+        progress
+            .warn("etcd", &loss_without_log(found.revision, fault))
+            .await;
+    }
     if let Some(why) = recovery.and_then(|found| found.not_bumped) {
         let text = format!(
             "etcd's revision could not be raised, so resource versions may have gone backwards; restart every kubelet, controller \
@@ -130,34 +151,15 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// A recovery removes the other members without a drain or a fence.
-fn pods_warning(cluster: &Cluster) -> Option<String> {
-    let state = cluster.state();
-    let spec = state.readable_spec()?;
-    let runs_pods = |name: &&str| {
-        *name != cluster.record.host_name
-            && khactl_plan::nodes::has_kubelet(&spec, &state, name)
-            && state.nodes.fencing.confirmed(name).is_none()
-    };
-    let members = state.hosts.keys().map(String::as_str);
-    let others: Vec<&str> = members.filter(runs_pods).collect();
-    (!others.is_empty()).then(|| {
-        format!(
-            "Kubernetes will replace the Pods of {}, so stateful Pods may run twice unless those hosts are powered off",
-            others.join(", ")
-        )
-    })
-}
-
-/// Makes this host the only Raft member, and returns the operation's ID.
-async fn become_sole_member(
+/// Refuses the recovery, or says what it will discard. Returns the log entry that performs it.
+async fn check(
     agent: &Agent,
-    member: &Arc<Member>,
+    member: &Member,
     actor: &str,
     progress: &Progress<'_>,
-) -> Result<u64, AgentError> {
+) -> Result<Entry, AgentError> {
     progress.begin("check").await;
-    if let Some(warning) = pods_warning(&member.cluster) {
+    if let Some(warning) = losses::of_members(&member.cluster) {
         progress.warn("check", &warning).await;
     }
     let entry = Entry {
@@ -170,7 +172,8 @@ async fn become_sole_member(
     };
     let dry_run = ClusterState::clone(&member.cluster.state()).apply(&entry);
     let mut copies = copies::survey(member).await;
-    if let Some(why) = fault_on_disk(&member.cluster) {
+    let on_disk = fault_on_disk(&member.cluster);
+    if let Some(why) = on_disk.clone() {
         copies.insert(
             member.cluster.record.host_name.clone(),
             DataCopy::Unusable(why),
@@ -181,9 +184,84 @@ async fn become_sole_member(
         let advice = better.map_or(r.advice, recover_on);
         AgentError::new(r.code, CONTEXT, r.wrong, advice)
     })?;
-    check_data(&member.cluster.record, &copies)?;
-    require_lost_majority(&member.cluster).await?;
+    let tried = async {
+        require_lost_majority(&member.cluster).await?;
+        let note = ProgressText::default();
+        progress
+            .during("check", &note, try_on_copy(agent, &member.cluster, &note))
+            .await
+    };
+    let warnings = match check_data(&member.cluster.record, &copies) {
+        Ok(()) => tried.await?.warnings,
+        // The last member may fail only because of its log, and have an intact database file.
+        Err(refusal)
+            if refusal.code == codes::RECOVER_DATA_DAMAGED
+                && better.is_none()
+                && on_disk.is_none() =>
+        {
+            tried
+                .await
+                .ok()
+                .filter(|trial| trial.drops_log)
+                .ok_or(refusal)?
+                .warnings
+        }
+        Err(refusal) => return Err(refusal),
+    };
+    for warning in warnings {
+        progress.warn("check", &warning).await;
+    }
     progress.finish("check").await;
+    Ok(entry)
+}
+
+#[derive(Default)]
+struct Trial {
+    drops_log: bool,
+    warnings: Vec<String>,
+}
+
+async fn try_on_copy(
+    agent: &Agent,
+    cluster: &Cluster,
+    note: &ProgressText,
+) -> Result<Trial, AgentError> {
+    let state = cluster.state();
+    if !state.runs_etcd() {
+        return Ok(Trial::default());
+    }
+    let spec = managed_spec(CONTEXT, &state)?;
+    let untried = |cause: &str| Trial {
+        drops_log: false,
+        warnings: vec![format!(
+            "etcd's data was not examined, so khactl cannot name newer backups, or Pods that it will delete: {cause}"
+        )],
+    };
+    if state.backups.before_restore.is_some() {
+        return Ok(untried("an unfinished restore is rolled back first"));
+    }
+    note.send_replace("trying the recovery on a copy of etcd's data".to_owned());
+    let previewed = Box::pin(recovery::preview(agent, &spec)).await;
+    note.send_replace("checking the backup targets and the nodes".to_owned());
+    Ok(
+        match previewed.map_err(|error| error.with_context(CONTEXT))? {
+            Ok(preview) => Trial {
+                drops_log: preview.log_fault.is_some(),
+                warnings: losses::of_data(cluster, &spec, &preview).await,
+            },
+            Err(obstacle) => untried(&obstacle.cause),
+        },
+    )
+}
+
+/// Makes this host the only Raft member, and returns the operation's ID.
+async fn become_sole_member(
+    agent: &Agent,
+    member: &Member,
+    actor: &str,
+    progress: &Progress<'_>,
+) -> Result<u64, AgentError> {
+    let entry = Box::pin(check(agent, member, actor, progress)).await?;
 
     progress.begin("leases").await;
     time::pause(Duration::from_millis(LEASE_S_MS)).await;

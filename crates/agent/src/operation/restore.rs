@@ -1,4 +1,4 @@
-//! `khactl backup restore`. The backup is verified and etcd's data is made from it before anything is changed.
+//! `khactl backup restore`. The backup is verified and etcd's data is made from it before the operator confirms.
 //!
 //! ```text
 //! verify ─ prepare ─┬─ on a clean host:      as `init`, with the backup's identity, keys and data
@@ -9,7 +9,7 @@ mod clean;
 mod node_changes;
 mod running;
 
-use khactl_backup::{Ancestry, Directory, Keys, Point, S3Credentials};
+use khactl_backup::{Ancestry, Cutoffs, Directory, Keys, Point, S3Credentials};
 use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::rehearsal::is_rehearsal;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use super::progress::Progress;
 use super::{ProgressSender, caught_up, init, lock_membership};
 use crate::backup::source::{self, Selection, Source, Verified};
-use crate::backup::{ProgressText, backup_error, io_error, targets};
+use crate::backup::{ProgressText, backup_error, io_error, newer, targets};
 use crate::error::AgentError;
 use crate::lifecycle::post_removal;
 use crate::state::agent::Agent;
@@ -145,6 +145,32 @@ async fn verify(
         progress.warn(VERIFY, warning).await;
     }
     Ok(verified)
+}
+
+/// Warns of newer backups, and returns the note by which the restored cluster recognizes them.
+async fn warn_of_newer_data(
+    verified: &Verified,
+    spec: &ValidSpec,
+    running: Option<&Cluster>,
+    request: &v1::RestoreRequest,
+    progress: &Progress<'_>,
+) -> Option<Cutoffs> {
+    let restore = newer::Restore {
+        verified,
+        source: &request.source,
+        spec,
+        running,
+        has_point: request.point.is_some() || !request.history.is_empty(),
+        is_trusted: running.is_some() || request.confirmed || !request.signer.is_empty(),
+    };
+    progress
+        .waiting(VERIFY, "comparing it with the other backups")
+        .await;
+    let (warnings, cutoffs) = Box::pin(newer::than_backup(&restore)).await;
+    for warning in &warnings {
+        progress.warn(VERIFY, warning).await;
+    }
+    cutoffs
 }
 
 fn point(request: &v1::RestoreRequest) -> Point {

@@ -34,6 +34,8 @@ pub(super) struct Seed {
     pub origin: Option<Origin>,
     pub tokens: Vec<AddToken>,
     pub nodes: BTreeMap<String, NodeRecord>,
+    /// The former members whose Node objects the leader deletes.
+    pub removed_nodes: Vec<String>,
     /// The nodes in maintenance.
     pub maintenance: Vec<String>,
     pub pools: khactl_model::state::Pools,
@@ -53,6 +55,7 @@ impl Seed {
             origin: None,
             tokens: Vec::new(),
             nodes: BTreeMap::new(),
+            removed_nodes: Vec::new(),
             maintenance: Vec::new(),
             pools: khactl_model::state::Pools::default(),
             manifests: BTreeMap::new(),

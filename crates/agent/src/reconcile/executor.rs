@@ -86,7 +86,12 @@ impl EffectExecutor {
                 etcd_data::replace(&self.cluster, generation).await
             }
             Effect::RecoverEtcdData { operation } => {
-                etcd_data::recover(&self.agent, &self.cluster, operation).await
+                Box::pin(etcd_data::recovery::recover(
+                    &self.agent,
+                    &self.cluster,
+                    operation,
+                ))
+                .await
             }
             Effect::Propose(command) => {
                 let actor = format!("host:{}", self.cluster.record.host_name);

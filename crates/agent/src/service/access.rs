@@ -95,6 +95,7 @@ fn required(call: &str) -> Option<Level> {
         | "Admin/Recover"
         | "Admin/Reset"
         | "Admin/EndComponents"
+        | "Maintenance/CheckRecovery"
         | "Maintenance/CheckReset"
         | "Maintenance/PlanImport"
         | "Backups/Restore"

@@ -238,7 +238,7 @@ impl Admin for AdminService {
         let actor = self.actor(&request);
         Ok(
             self.spawn_operation(&caller, "recover", |agent, sender| async move {
-                recover::run(&agent, &actor, &sender).await
+                recover::run(&agent, &actor, false, &sender).await
             }),
         )
     }

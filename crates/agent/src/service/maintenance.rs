@@ -7,7 +7,7 @@ use super::access;
 use super::admin::{AdminService, ProgressStream};
 use crate::lifecycle::reset;
 use crate::net::{self, Caller};
-use crate::operation::{import, maintenance};
+use crate::operation::{import, maintenance, recover};
 
 impl AdminService {
     fn maintain(&self, caller: &Caller, work: Work) -> Result<Response<ProgressStream>, Status> {
@@ -60,6 +60,20 @@ impl Maintenance for AdminService {
     ) -> Result<Response<v1::PlanImportResponse>, Status> {
         let json = Box::pin(import::dry_run::run(&self.agent, request.get_ref())).await?;
         Ok(Response::new(v1::PlanImportResponse { json }))
+    }
+
+    type CheckRecoveryStream = ProgressStream;
+
+    async fn check_recovery(
+        &self,
+        request: Request<v1::RecoverRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let (caller, actor) = (net::caller(&request), self.actor(&request));
+        Ok(
+            self.spawn_operation(&caller, "recover", |agent, sender| async move {
+                recover::run(&agent, &actor, true, &sender).await
+            }),
+        )
     }
 
     async fn check_reset(

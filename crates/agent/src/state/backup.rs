@@ -23,6 +23,8 @@ pub enum Activity {
     Prune,
     /// Looking for backups that another cluster wrote.
     History,
+    /// Looking for backups that a restore has passed over.
+    Newer,
     /// Following etcd's changes.
     Ship,
 }
@@ -87,6 +89,7 @@ impl BackupView {
                 (Activity::Full, codes::TARGET_FAILING),
                 (Activity::Prune, codes::PRUNING_FAILED),
                 (Activity::History, codes::FOREIGN_HISTORY),
+                (Activity::Newer, codes::NEWER_BACKUPS),
             ] {
                 pending.insert(((*target).to_owned(), activity), code);
             }

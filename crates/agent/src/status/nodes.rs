@@ -8,6 +8,7 @@ use khactl_model::spec::ClusterSpec;
 use khactl_model::state::ClusterState;
 use khactl_plan::monitoring::nodes::NodesView;
 use khactl_proto::v1;
+use std::collections::BTreeSet;
 
 use crate::config::Config;
 use crate::error::AgentError;
@@ -106,4 +107,13 @@ pub(crate) async fn explain(config: &Config, mut error: AgentError) -> AgentErro
             .clone_into(&mut error.advice);
     }
     error
+}
+
+/// The nodes whose agents do not report to the leader; none if the leader does not answer.
+pub(crate) async fn silent(member: &Member) -> BTreeSet<String> {
+    let json = list(member).await.unwrap_or_default().json;
+    let listed: Vec<khactl_model::nodes::NodeStatus> =
+        serde_json::from_str(&json).unwrap_or_default();
+    let silent = listed.into_iter().filter(|node| node.state == "silent");
+    silent.map(|node| node.name).collect()
 }

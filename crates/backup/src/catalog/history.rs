@@ -331,7 +331,8 @@ impl Catalog {
             && other.segments.iter().all(|name| segments.contains(name))
     }
 
-    fn describe(&self, forked: bool) -> History {
+    /// These objects as one history.
+    pub fn describe(&self, forked: bool) -> History {
         let newest = self.series().pop().and_then(|mut s| s.timelines.pop());
         let (from_ms, to_ms) = self.times().unwrap_or_default();
         History {

@@ -35,7 +35,7 @@ pub fn timeline(state: &ClusterState, etcd_id: u64) -> u64 {
 }
 
 /// The point that a restore takes its data from.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// 0 for data that a host had set aside.
     pub timeline: u64,

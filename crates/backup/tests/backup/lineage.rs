@@ -5,9 +5,9 @@ use std::fs;
 use std::path::Path;
 
 use khactl_backup::{
-    Ancestry, Branch, Catalog, Cause, Checked, Description, Directory, Entry, FullKind, FullName,
-    Keys, Point, Recipients, Record, Retention, Segment, Signer, Takeover, Target, fold, publish,
-    read_archive, write_archive,
+    Ancestry, Branch, Catalog, Cause, Checked, Cutoff, Cutoffs, Description, Directory, Entry,
+    FullKind, FullName, Keys, Origin, Point, Recipients, Record, Retention, Segment, Signer,
+    Takeover, Target, fold, publish, read_archive, write_archive,
 };
 
 use crate::support::{CLUSTER, SEALING_KEY, change, code, description, put, signer, snapshot};
@@ -634,4 +634,87 @@ async fn continuous_backup_resumes_at_the_first_hole_that_etcd_can_fill() {
     assert_eq!(resumed, [Some(20), Some(23), Some(26), None]);
     let lost = [20, 21, 27].map(|compacted| catalog.compacted_ends(&past(&records), compacted));
     assert_eq!(lost, [[].into(), [20].into(), [20, 26].into()]);
+}
+
+#[tokio::test]
+async fn data_that_a_restore_has_passed_over_stays_until_it_is_restored() {
+    for cause in [Cause::CleanRestore, Cause::Restore] {
+        let fork = |last: Record, revision| {
+            let mut record = after(last, cause, revision);
+            record.branch.parent = FIRST.timeline;
+            if cause == Cause::Restore {
+                (record.branch.writer, record.branch.former_writer) = (1, 0);
+            }
+            record
+        };
+        let (site, records) = (Site::new(), [FIRST, fork(FIRST, 20)]);
+        let base = site.full(&[FIRST], 10, 100).await;
+        site.segment(&[FIRST], (11, 20), 100).await;
+        let stale = site.listed().await.end();
+        site.segment(&[FIRST], (21, 30), 103).await;
+        let whole = site.listed().await.end();
+        // The restored cluster's clock is behind.
+        let cutoffs = |decided| {
+            let origin = Origin {
+                timeline: FIRST.timeline,
+                revision: 20,
+            };
+            Cutoffs::default().with(Cutoff {
+                origin,
+                decided,
+                at_ms: 0,
+            })
+        };
+        let expired = site.full(&records, BUMPED, 200).await;
+        site.full(&records, BUMPED + 1, 300).await;
+        let catalog = site.listed().await;
+        let newer =
+            |records: &[Record], end| catalog.passed_over(&past(records), &cutoffs(end)).newest();
+        let prunes = |end| {
+            pruned(
+                &catalog
+                    .clone()
+                    .without_undecided(&past(&records), &cutoffs(end)),
+                &records,
+            )
+        };
+
+        let found = newer(&records, stale).unwrap();
+        let history = catalog.history(Some(&found.id)).unwrap();
+        assert_eq!(
+            (found.revision, site.restore(&history).await.unwrap()),
+            (30, (base, 30))
+        );
+        assert_eq!(prunes(stale), [expired.path(CLUSTER)]);
+
+        assert_eq!(
+            newer(&records, whole),
+            None,
+            "the operator chose that point"
+        );
+        assert!(prunes(whole).contains(&base.path(CLUSTER)));
+        assert_eq!(newer(&[FIRST], stale), None, "the restore was rolled back");
+        for (revision, remains) in [(25, true), (30, false)] {
+            let again = [FIRST, records[1], fork(records[1], revision)];
+            assert_eq!(
+                newer(&again, stale).is_some(),
+                remains,
+                "{cause} of {revision}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn data_after_a_recovery_in_place_is_newer_despite_its_lower_revisions() {
+    let (site, records) = (
+        Site::new(),
+        [FIRST, after(FIRST, Cause::RecoveryInPlace, 20)],
+    );
+    site.full(&[FIRST], 30, 100).await;
+    let stale = site.listed().await.end();
+    site.full(&records, 25, 50).await;
+    let catalog = site.listed().await;
+    assert_eq!(catalog.beyond(stale).newest().unwrap().revision, 25);
+    assert_eq!(catalog.beyond(catalog.end()).newest(), None);
 }

@@ -34,4 +34,16 @@ sections! {
             "A node has booted, and does not start its kubelet before it knows that it is not fenced.",
             "Check that the node reaches the members on 9443/tcp, and see `khactl status` on a member.";
     }
+    "KHA463x: stateful Pods after a restore or a recovery",
+    "See [After a restore](recovering/node-fencing.md#after-a-restore)." {
+        NODE_STATUS_KUBELET_HELD = "KHA4630",
+            "A node's kubelet is held, because a StatefulSet's Pod on its disk may have a successor on another node.",
+            "Wait a minute. Then bring back the nodes that KHA4626 names, or power them off and fence or remove them.";
+        STATEFUL_VOLUME_STRANDED = "KHA4631",
+            "A StatefulSet cannot proceed, because the volume of one of its Pods is on a node that is not in the cluster.",
+            "Join that host again under its name. If its disk is lost, delete the claim and the Pod, as the message shows.";
+        STATEFUL_SET_WAITS = "KHA4632",
+            "Advisory: a StatefulSet cannot proceed, because no node accepts one of its Pods.",
+            "`kubectl describe pod` shows the scheduler's reason.";
+    }
 }

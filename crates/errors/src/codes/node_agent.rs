@@ -44,9 +44,12 @@ sections! {
             "containerd's state is lost or damaged. khanode does not rebuild it, because automatic repairs are off, the feature level \
              is below 3, or it has done so three times within an hour.",
             "Check the node's disk. Then run `touch /var/lib/khactl-node/rebuild-containerd` there. That restarts the node's Pods, \
-             and deletes its images.";
+             and deletes the images that it has pulled.";
         NODE_HOST_PORTS_UNMAPPED = "KHA4214",
             "The rules for Pods' host ports are missing from the packet filter, and khanode cannot restore them.",
             "Check that `iptables -t nat -S` works on the node, or delete the Pods that have a `hostPort`.";
+        NODE_HOST_IMAGES_NOT_RESTORED = "KHA4215",
+            "Advisory: after containerd's rebuild, an image that was imported by hand could not be imported again. Its files are kept.",
+            "See `journalctl -u khanode` on the node. Import the image from its source, and delete the directory in the message.";
     }
 }

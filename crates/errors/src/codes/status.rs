@@ -223,6 +223,9 @@ sections! {
         ETCD_NO_MAJORITY = "KHA3262",
             "etcd's members have different data, and no majority agrees. Repairs, joins and backups are suspended.",
             "See [Members that differ](recovering/repair.md#members-that-differ). Do not reset a host.";
+        RECOVERED_WITHOUT_LOG = "KHA3263",
+            "Advisory: a recovery used etcd's database file, because its log could not be replayed. The last writes may be lost.",
+            "Check the newest changes. `khactl backup list` shows whether a backup has later revisions.";
         FILE_NOT_BACKED_UP = "KHA3265",
             "Advisory: backups lack a file that a component needs, because it is unreadable, larger than 16 MiB, or a kubeconfig's \
              credential plug-in.",
@@ -233,6 +236,9 @@ sections! {
         FOREIGN_HISTORY = "KHA3285",
             "A target holds backups that another cluster with this ID wrote, such as a rehearsal without `--rehearsal`.",
             "Find out which cluster that is. See [Histories](operating/backup.md#histories).";
+        NEWER_BACKUPS = "KHA3286",
+            "A target holds newer data than a restore has used. Its backups from before that restore are not pruned.",
+            "Restore or delete that data. See [Newer data](operating/backup.md#newer-data).";
     }
     "KHA327x: addresses, keys and bundles",
     "" {

@@ -1,5 +1,8 @@
 //! `khactl recover`.
 
+use std::io::{self, IsTerminal};
+
+use khactl_errors::codes;
 use khactl_proto::v1::RecoverRequest;
 
 use crate::cli::RecoverArgs;
@@ -11,6 +14,18 @@ use crate::output::Output;
 
 pub(super) async fn run(agent: &Agent, args: &RecoverArgs, output: Output) -> Result<(), Failure> {
     if !args.yes {
+        let check = async {
+            let mut client = agent.maintenance().await?;
+            let answer = client.check_recovery(RecoverRequest {});
+            operation::follow("recover", agent, answer, args.timeout, output).await
+        };
+        // A script without `--yes` always gets the same code, and an older agent checks only during the recovery.
+        if let Err(failure) = check.await
+            && io::stdin().is_terminal()
+            && failure.code != codes::CLIENT_VERSION_MISMATCH
+        {
+            return Err(failure);
+        }
         let what = "All other hosts will be removed: they must be powered off, and can only rejoin as new hosts. \
                     Changes that were not replicated to this host will be lost";
         confirm("recover the cluster on this host", what, "recover")?;

@@ -56,6 +56,10 @@ pub struct Desired {
     /// While this is set, the node reports its [`StatefulPods`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsettled_restore: Option<String>,
+    /// Whether the kubelet must not run during that restore, whatever consent the boot has. Running containers are left alone.
+    /// `None` from a leader that does not know: see [`Self::keep_hold_of`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold_kubelet: Option<bool>,
     /// `spec.repair.automatic`, from feature level 3: khanode may rebuild containerd's state by itself.
     pub automatic_repair: bool,
 }
@@ -63,6 +67,17 @@ pub struct Desired {
 impl Desired {
     pub fn is_removed(&self) -> bool {
         self.stop && !self.held
+    }
+
+    pub fn holds_kubelet(&self) -> bool {
+        self.hold_kubelet == Some(true)
+    }
+
+    /// An older leader that takes over releases a kubelet only by ending the restore.
+    pub fn keep_hold_of(&mut self, earlier: &Self) {
+        if self.unsettled_restore == earlier.unsettled_restore {
+            self.hold_kubelet = self.hold_kubelet.or(earlier.hold_kubelet);
+        }
     }
 }
 
@@ -230,6 +245,9 @@ pub struct StatefulPods {
     pub restore: String,
     /// The Pods that have a sandbox or a container, and a name that a StatefulSet may have given them.
     pub uids: BTreeSet<String>,
+    /// The Pods that have data in the kubelet's directory. It is empty unless the node has obeyed [`Desired::hold_kubelet`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub on_disk: BTreeSet<String>,
     /// Every container was identified, and no kubelet from before the restore can start another.
     pub complete: bool,
 }
@@ -237,6 +255,25 @@ pub struct StatefulPods {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_older_leader_keeps_a_kubelet_held_until_the_restore_ends() {
+        let desired = |restore: Option<&str>, hold_kubelet| Desired {
+            unsettled_restore: restore.map(str::to_owned),
+            hold_kubelet,
+            ..Desired::default()
+        };
+        for (restore, hold, holds) in [
+            (Some("a"), None, true),
+            (Some("a"), Some(false), false),
+            (Some("b"), None, false),
+            (None, None, false),
+        ] {
+            let mut next = desired(restore, hold);
+            next.keep_hold_of(&desired(Some("a"), Some(true)));
+            assert_eq!(next.holds_kubelet(), holds, "{restore:?} {hold:?}");
+        }
+    }
 
     #[test]
     fn unknown_and_missing_fields_are_tolerated() {

@@ -13,7 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Refused};
 
-pub use fencing::{FENCING_LEVEL, Fence, FenceCommand, FenceStage, Fencing, UnsettledRestore};
+pub use fencing::{
+    FENCING_LEVEL, Fence, FenceCommand, FenceStage, Fencing, Held, UnsettledRestore,
+};
 pub use pools::{Placement, PoolCommand, Pools};
 pub use records::{NODES_MAX, NodeRecord, RecordCommand};
 pub use turns::{NodeTurn, TurnCommand};

@@ -95,6 +95,9 @@ impl Runtime {
             Effect::Import { bundle, image } => {
                 store::import(config, bundle, image, observed.platform.snapshotter).await
             }
+            Effect::ImportSaved(id) => {
+                store::import_saved(config, id, observed.platform.snapshotter).await
+            }
             Effect::Unpin(name) => store::unpin(config, name).await,
             Effect::RemoveKubeletFile(name) => {
                 tracing::warn!("removing the kubelet's {name}, which is outdated or damaged");

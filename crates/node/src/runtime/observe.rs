@@ -21,8 +21,8 @@ use crate::error::NodeError;
 use crate::render::{self, Platform};
 use crate::state::{MEMBERSHIP, Membership};
 use crate::{
-    bundle, chaining, containers, drop_ins, host_ports, pod_addresses, settings, standard_socket,
-    store, tool,
+    bundle, chaining, containers, drop_ins, host_ports, pod_addresses, saved_images, settings,
+    standard_socket, store, tool,
 };
 
 const PORTS_INTERVAL_MS: u64 = 20_000;
@@ -81,7 +81,10 @@ impl Runtime {
         files.extend(registries.stale(config));
 
         let mut containerd = self.process(Daemon::Containerd, &launches);
-        let store = store::observe(config, platform.snapshotter, containerd.is_running()).await;
+        let (store, index) =
+            store::observe(config, platform.snapshotter, containerd.is_running()).await;
+        let index = index.filter(|text| *text != node.read(saved_images::INDEX));
+        files.extend(index.map(|text| (saved_images::INDEX.to_owned(), text)));
         containerd.healthy = store.images.is_some();
         if !containerd.healthy {
             containerd.output = self.output(Daemon::Containerd);

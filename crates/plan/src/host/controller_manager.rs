@@ -4,6 +4,7 @@
 mod args;
 
 use khactl_model::component::ComponentName;
+use khactl_model::state::Held;
 
 use crate::digest::NO_STATEFUL_SETS;
 use crate::effect::ProcessSpec;
@@ -11,6 +12,10 @@ use crate::host::component::{Component, Plan};
 use crate::host::cx::Cx;
 use crate::host::khavip::{HTTP2_CHECKS, hold_without_api};
 use crate::host::process;
+
+const NO_EVICTIONS: &str = "--controllers=-taint-eviction-controller";
+/// Before Kubernetes 1.29, evictions are part of this controller, and an upgrade to 1.29 still runs such binaries.
+const NO_NODE_LIFECYCLE: &str = "--controllers=-nodelifecycle";
 
 #[derive(Debug)]
 pub(crate) struct ControllerManager;
@@ -42,6 +47,17 @@ fn spec(cx: &Cx<'_>) -> ProcessSpec {
     if cx.unsettled_restore().is_some() {
         // The values of a repeated flag form one list, in which the first mention of a controller decides.
         args.insert(0, NO_STATEFUL_SETS.to_owned());
+        // A Node whose kubelet is held looks lost, and would lose the Pods that the hold keeps.
+        if !Held::nodes(cx.state).is_empty() {
+            let version = cx.spec.control_plane.kubernetes_version;
+            let is_separate = version.is_some_and(|version| version.minor >= 30);
+            let flag = if is_separate {
+                NO_EVICTIONS
+            } else {
+                NO_NODE_LIFECYCLE
+            };
+            args.insert(1, flag.to_owned());
+        }
     }
     ProcessSpec {
         name: ComponentName::KubeControllerManager,

@@ -233,7 +233,20 @@ pub fn host_advisories(host: &str, facts: &Facts) -> Vec<Problem> {
         );
         Some(note(codes::REVISION_NOT_BUMPED, host, text, "restart every kubelet, controller and operator once"))
     });
-    replaced.chain(not_bumped).collect()
+    let without_log = facts.etcd_recovery.iter().filter_map(|recovery| {
+        let loss = loss_without_log(recovery.revision, recovery.log_fault.as_ref()?);
+        let advice = "check the newest changes; `khactl backup list` shows whether a backup has later revisions";
+        Some(note(codes::RECOVERED_WITHOUT_LOG, host, format!("in the last recovery, {loss}"), advice))
+    });
+    replaced.chain(not_bumped).chain(without_log).collect()
+}
+
+/// What is lost when data comes from etcd's database file alone. `fault` may quote a log, so it comes last.
+pub fn loss_without_log(revision: i64, fault: &str) -> String {
+    format!(
+        "etcd could not replay its log, so the data comes from its database file, which ends at revision {revision}. Later writes, \
+         usually those of the last second, may be lost. The original files are kept. The cause: {fault}"
+    )
 }
 
 fn note(code: &str, host: &str, text: String, advice: &str) -> Problem {

@@ -62,6 +62,7 @@ pub(super) fn is_of_backup_host(code: &str) -> bool {
             | codes::PRUNING_FAILED
             | codes::BACKUP_FAILING
             | codes::FOREIGN_HISTORY
+            | codes::NEWER_BACKUPS
     )
 }
 

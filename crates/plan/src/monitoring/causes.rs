@@ -43,6 +43,7 @@ fn layer(problem: &Problem) -> Layer {
         | codes::VIP_NOT_HELD => Layer::Availability,
         codes::ADDON_NOT_STORED
         | codes::ROLLOUT_FAILING
+        | codes::STATEFUL_VOLUME_STRANDED
         | codes::SERVING_CERTIFICATE_NOT_APPROVED => Layer::Workload,
         codes::API_SERVICE_UNAVAILABLE
         | codes::WEBHOOK_WITHOUT_ENDPOINT
@@ -55,6 +56,7 @@ fn layer(problem: &Problem) -> Layer {
         | codes::PRUNING_FAILED
         | codes::BACKUP_FAILING
         | codes::FOREIGN_HISTORY
+        | codes::NEWER_BACKUPS
         | codes::DRAIN_BLOCKED
         | codes::DRAIN_POD_TERMINATING
         | codes::ROLLOUT_HALTED

@@ -67,6 +67,7 @@ impl Examined {
             codes::SERVICE_ADDRESS_NOT_PUBLISHED | codes::SERVICE_CLAIMS_VIP => {
                 self.loops.contains("services")
             }
+            codes::STATEFUL_VOLUME_STRANDED => self.loops.contains("stateful-sets"),
             codes::ROLLOUT_FAILING => self.loops.contains("rollouts"),
             codes::JOIN_OBJECT_OUTDATED => self.loops.contains("imported"),
             codes::ADDON_NOT_STORED => self.loops.contains("builtin"),

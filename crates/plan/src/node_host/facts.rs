@@ -119,6 +119,10 @@ pub struct Store {
     pub lacks_files: bool,
     /// [`super::REBUILD_REQUEST`] exists.
     pub rebuild_requested: bool,
+    /// The images that a rebuild has saved, and that are yet to be imported again.
+    pub saved_images: Vec<String>,
+    /// The import of such an image has failed.
+    pub has_unimported_images: bool,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -164,7 +164,7 @@ impl History {
                 self.imports = Attempt::default();
                 self.drop_ins.clear_suspects();
             }
-            Effect::Import { .. } | Effect::Unpin(_) => {
+            Effect::Import { .. } | Effect::ImportSaved(_) | Effect::Unpin(_) => {
                 // The success of one image does not hide the failure of another.
                 if error.is_some() || self.imports.is_due(now_ms) {
                     let at_ms = error.is_some().then_some(now_ms);

@@ -51,6 +51,9 @@ pub(super) fn follow_wanted(cx: &Cx<'_>, effects: &mut Vec<Effect>) {
 }
 
 fn next_for_wanted(cx: &Cx<'_>) -> Option<Effect> {
+    if let Some(id) = cx.facts.store.saved_images.first() {
+        return Some(Effect::ImportSaved(id.clone()));
+    }
     let (wanted, selection) = (cx.desired.config.as_ref()?, &cx.facts.selection);
     cx.facts.fetched(wanted)?;
     if let Some(image) = missing(cx, wanted)?.first() {

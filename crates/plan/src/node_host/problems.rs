@@ -7,7 +7,7 @@ use super::history::KEEPS_EXITING;
 use super::output::SandboxFault;
 use super::{Cx, Daemon, START_TIMEOUT_MS, extensions, images, must_reset, would_forget};
 
-const REBUILD: &str = "check the node's disk, and run `touch /var/lib/khactl-node/rebuild-containerd` there; that restarts its Pods and deletes its images";
+const REBUILD: &str = "check the node's disk, and run `touch /var/lib/khactl-node/rebuild-containerd` there; that restarts its Pods and deletes the images that it has pulled";
 
 pub(super) fn problem(code: &str, subject: &str, text: impl Into<String>, advice: &str) -> Problem {
     Problem {
@@ -61,6 +61,16 @@ fn damage(cx: &Cx<'_>) -> Option<Problem> {
         return None;
     };
     Some(problem(codes::NODE_HOST_STATE_DAMAGED, "", text, REBUILD))
+}
+
+pub(super) fn unimported_images(cx: &Cx<'_>) -> Option<Problem> {
+    cx.facts.store.has_unimported_images.then(|| problem(
+        codes::NODE_HOST_IMAGES_NOT_RESTORED,
+        "",
+        "after containerd's rebuild, some images that were imported by hand could not be imported again",
+        "each directory in /var/lib/khactl-node/containerd/khactl-unimported names one in its index.json. Import it from its source \
+         and delete the directory, or move that to ../khactl-saved for another attempt",
+    ))
 }
 
 fn down(cx: &Cx<'_>, daemon: Daemon) -> Option<Problem> {

@@ -451,3 +451,14 @@ fn restarts_slow_down_but_never_end() {
         [0, 250, 750, 15_750]
     );
 }
+
+#[test]
+fn a_held_kubelet_stops_and_stays_off_while_its_containers_run() {
+    let mut host = Host::healthy();
+    host.desired.hold_kubelet = Some(true);
+    assert_eq!(host.after(0).effects, [Effect::Stop(Daemon::Kubelet)]);
+    host.facts.kubelet = exited("old", host.now_ms, 0, "");
+    assert_eq!(host.after(600_000).effects, []);
+    host.desired.hold_kubelet = Some(false);
+    assert_eq!(host.after(0).effects, [Effect::Start(Daemon::Kubelet)]);
+}

@@ -161,6 +161,7 @@ impl Common {
         desired.stop = own.stop || own.held;
         desired.held = own.held && !own.stop;
         desired.gate.clone_from(&own.gate);
+        desired.hold_kubelet = own.hold_kubelet;
         if let Some(network) = &mut desired.network {
             network.ranges.clone_from(&own.ranges);
         }
@@ -208,6 +209,8 @@ pub struct Assignment {
     stop: bool,
     held: bool,
     gate: Option<khactl_model::nodes::Gate>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hold_kubelet: Option<bool>,
 }
 
 impl Assignment {
@@ -245,6 +248,7 @@ impl Assignment {
                 .map(str::to_owned),
             stop: record.is_some_and(|node| node.stopping),
             held: state.holds_node(name),
+            hold_kubelet: super::fencing::restore::holds_kubelet(state, name),
             gate: super::fencing::gate::of(spec, state, name).filter(|_| without_kubelet.is_none()),
         }
     }

@@ -18,7 +18,7 @@ use khactl_model::spec::{ClusterSpec, LostNodes};
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
 
-pub use probes::{Probes, Target};
+pub use probes::{KUBELET_PORT, Probes, Target};
 pub use verdict::{Evidence, Verdict};
 
 /// The feature level from which khactl acts on a lost node.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use khactl_model::nodes::{NodeFacts, NodeObject};
+use khactl_model::nodes::{KEY_MARK, NodeFacts, NodeObject};
 use khactl_model::spec::{AddressPrefix, ClusterSpec, ControlPlaneNodes};
-use khactl_model::state::{ClusterState, RecordCommand};
+use khactl_model::state::{ClusterState, Note, RecordCommand};
+use serde::{Deserialize, Serialize};
 
 use super::has_kubelet;
 
@@ -35,6 +36,41 @@ pub fn taints(spec: &ClusterSpec, is_member: bool) -> Vec<String> {
     taints
 }
 
+/// A copy of the list of removed nodes that the admission policy in etcd has.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedNodes {
+    /// The [`Self::generation`] at the time of the copy.
+    pub generation: u64,
+    /// When each name was removed, in seconds since the Unix epoch.
+    pub names: BTreeMap<String, i64>,
+}
+
+impl Note for RemovedNodes {
+    const NAME: &str = "removed-nodes";
+}
+
+impl RemovedNodes {
+    /// It changes with every restore in place, also in a cluster that has no node left, and with a repair.
+    pub fn generation(state: &ClusterState) -> u64 {
+        state
+            .hosts
+            .values()
+            .map(|host| host.etcd.generation)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Whether a restore has brought back the Node of a removed host. A later Node of that name is another host's.
+    pub fn has_returned(&self, state: &ClusterState, name: &str, object: &NodeObject) -> bool {
+        !state.nodes.records.contains_key(name)
+            && object.annotations.contains_key(KEY_MARK)
+            && self
+                .names
+                .get(name)
+                .is_some_and(|at_s| object.created_at_s < *at_s)
+    }
+}
+
 /// Whether something is waiting for a Node object to change.
 pub fn needs_fresh_objects(
     spec: &ClusterSpec,
@@ -50,6 +86,7 @@ pub fn needs_fresh_objects(
     };
     let mut objects = facts.objects.iter().flat_map(BTreeMap::values);
     !nodes.removed.is_empty()
+        || nodes.fencing.restore.is_some()
         || !nodes.maintenance.is_empty()
         || nodes
             .turns

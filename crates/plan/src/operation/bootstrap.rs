@@ -140,9 +140,11 @@ pub(super) fn ready(cx: &ClusterCx<'_>, run: &Run<'_>, name: ComponentName) -> S
 }
 
 fn members(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
-    when(cx, run, |host, _| {
+    when(cx, run, |host, report| {
         if host.etcd.alone {
-            Err("etcd is restarting as a cluster of one member".to_owned())
+            let mut causes = vec!["etcd is restarting as a cluster of one member"];
+            causes.extend(report.problems.iter().map(|problem| problem.text.as_str()));
+            Err(causes.join("; "))
         } else {
             Ok(())
         }

@@ -763,6 +763,7 @@ impl FakeCluster {
                 facts.etcd_recovery = Some(RecoveryFact {
                     operation: *operation,
                     not_bumped: self.not_bumped.clone(),
+                    log_fault: None,
                     revision: 0,
                 });
                 if self.not_bumped.is_none() {

@@ -8,8 +8,8 @@ use khactl_model::command::{Command, Entry, OperationKind};
 use khactl_model::nodes::{Desired, Gate, NodeFacts, NodeReport, Reach};
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::{
-    ClusterState, FenceCommand, FenceStage, NodeRecord, Origin, RecordCommand, TurnCommand,
-    UnsettledRestore,
+    ClusterState, FenceCommand, FenceStage, NodeRecord, Note, Origin, RecordCommand, SealedSecret,
+    TurnCommand, UnsettledRestore,
 };
 use khactl_plan::nodes::fencing::gate::{LEADER_WAIT_MS, Permission, permission};
 use khactl_plan::nodes::fencing::{LOSS_MS, Leases, Remains, Step, Verdict, View};
@@ -18,6 +18,15 @@ use khactl_plan::operation::fencing::obstacle;
 use crate::engine::begin;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+
+/// The entry that stores a note.
+fn note<T: Note>(note: &T) -> Command {
+    Command::SetSecret(SealedSecret {
+        name: T::secret_name(),
+        sealed: vec![1],
+        public_pem: note.to_json(),
+    })
+}
 
 /// What a leader knows of three nodes.
 #[derive(Clone)]

@@ -34,6 +34,7 @@ fn recover(cluster: &mut FakeCluster, number: u8) -> RecoveryFact {
     RecoveryFact {
         operation,
         not_bumped: Some("no room".to_owned()),
+        log_fault: None,
         revision: 20,
     }
 }

@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 use zeroize::Zeroizing;
 
-use super::{CONTEXT, MEMBER, REPLACED, generation_of, may_have_log, set_aside, snapshot_of_copy};
+use super::copy::RunningCopy;
+use super::{CONTEXT, MEMBER, REPLACED, generation_of, may_have_log, set_aside, tree_size};
 use crate::backup::rebuild::{Data, EtcdTools};
-use crate::backup::work::WorkDir;
+use crate::backup::work::{WorkDir, require_space};
 use crate::backup::{contents, managed_spec};
 use crate::config::Config;
 use crate::error::{AgentError, host_error};
@@ -42,6 +43,8 @@ pub(crate) struct Replaced {
     /// The encryption configuration that reads it; the cluster's current one if it has no note.
     pub encryption: Zeroizing<Vec<u8>>,
     pub has_note: bool,
+    /// Why the data is that of the database file alone.
+    pub log_fault: Option<String>,
 }
 
 /// Where the data in use will be after the next switch; `None` if this host has none.
@@ -105,7 +108,10 @@ pub(crate) async fn open(
     let at_ms = last_write_ms(directory).ok_or_else(empty)?;
     let work = WorkDir::new(&agent.config)?;
     let tools = EtcdTools::of(spec, &agent.digests, &work).await?;
-    let data = snapshot_of_copy(directory, work, &tools).await?;
+    require_space(CONTEXT, &work.path(""), 2 * tree_size(directory))?;
+    let copy = RunningCopy::start(directory, work, &tools).await?;
+    let log_fault = copy.log_fault.clone();
+    let data = copy.into_snapshot(&tools).await?;
     // A member that was set aside before it had received the database.
     if data.snapshot_revision <= 1 {
         return Err(empty());
@@ -122,6 +128,7 @@ pub(crate) async fn open(
         kubernetes,
         encryption,
         has_note,
+        log_fault,
     })
 }
 

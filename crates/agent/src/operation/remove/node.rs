@@ -4,7 +4,6 @@
 //! check ─ fence or drain ─ stop ─ record
 //! ```
 
-use khactl_model::nodes::NodeStatus;
 use khactl_model::state::{ClusterState, RecordCommand};
 use khactl_proto::v1;
 use std::time::Duration;
@@ -44,7 +43,7 @@ pub(super) async fn run(
     }
 
     progress.begin("stop").await;
-    let graceful = !fenced && !request.force && !is_silent(member, name).await;
+    let graceful = !fenced && !request.force && !nodes::silent(member).await.contains(name);
     if is_running(&cluster.state()) {
         cluster
             .propose(actor, RecordCommand::Stop { name: name.clone() }.into())
@@ -85,12 +84,4 @@ pub(super) async fn run(
     );
     progress.done(&text).await;
     Ok(())
-}
-
-async fn is_silent(member: &Member, name: &str) -> bool {
-    let json = nodes::list(member).await.unwrap_or_default().json;
-    let listed: Vec<NodeStatus> = serde_json::from_str(&json).unwrap_or_default();
-    listed
-        .iter()
-        .any(|node| node.name == name && node.state == "silent")
 }

@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 
 use super::{
     CONTEXT, VERIFY, described, point_text, require_compatible, signer_digits, unconfirmed, verify,
-    warn_of_older_etcd,
+    warn_of_newer_data, warn_of_older_etcd,
 };
 use crate::backup::contents::{self, ArgumentFile, Contents};
 use crate::backup::lineage;
@@ -34,8 +34,8 @@ use crate::error::AgentError;
 use crate::operation::progress::Progress;
 use crate::operation::rerun::{self, Params};
 use crate::operation::seed::{Prepared, Seed};
-use crate::operation::{expired_ca, init, recover};
-use crate::pki::company;
+use crate::operation::{expired_ca, init, pod_forecast, recover};
+use crate::pki::{company, notes};
 use crate::preflight::{self, argument_files};
 use crate::state::agent::Agent;
 use crate::state::member::Member;
@@ -203,7 +203,23 @@ async fn create(
         seed.nodes.clear();
         seed.tokens.retain(|token| token.role != Role::Node);
     }
-    if let Some(warning) = node_warning(&backup.state, &spec).filter(|_| !rehearsal) {
+    if let Some(then) = backup
+        .state
+        .readable_spec()
+        .filter(|_| spec.nodes.is_some())
+    {
+        let members = backup
+            .state
+            .hosts
+            .keys()
+            .filter(|name| **name != agent.config.host_name);
+        let with_kubelet =
+            members.filter(|name| khactl_plan::nodes::has_kubelet(&then, &backup.state, name));
+        seed.removed_nodes = with_kubelet.cloned().collect();
+    }
+    if let Some(warning) =
+        node_warning(&backup.state, &spec, &seed.removed_nodes).filter(|_| !rehearsal)
+    {
         progress.warn(VERIFY, &warning).await;
     }
     for (_, warning) in khactl_plan::nodes::pools::undefined(&spec, &backup.state) {
@@ -224,12 +240,32 @@ async fn create(
     for warning in choose_cas(&mut seed, &backup.state, request.self_signed, &names)? {
         progress.warn(VERIFY, &warning).await;
     }
-    if !request.confirmed {
-        return Err(unconfirmed(consequences(&verified, &spec, rehearsal)));
+    if !rehearsal {
+        if let Err(error) = crate::bundle::nodes::check_spec(&spec).await {
+            let text = format!(
+                "the backup does not contain the node bundle, and this host needs it: {}. Until you import it, no host can become a \
+                 node, and the StatefulSet Pods of a former member on this host are not kept",
+                error.cause
+            );
+            progress.warn(VERIFY, &text).await;
+        }
+        if let Some(cutoffs) = warn_of_newer_data(&verified, &spec, None, request, progress).await {
+            let note = notes::seal(&seed.sealing, cluster_id, &cutoffs)?;
+            seed.secrets.insert(note.name.clone(), note);
+        }
     }
+    let consequences = consequences(&verified, &spec, rehearsal);
     progress.finish(VERIFY).await;
 
     let data = Prepared::of(agent, &spec, verified.data, &tools, progress).await?;
+    let known =
+        pod_forecast::as_sole_member(&agent.config, &backup.state, &agent.config.host_name).await;
+    for warning in pod_forecast::warnings(&spec, &backup.state, &data.rebuilt.pods, known).await {
+        progress.warn("prepare", &warning).await;
+    }
+    if !request.confirmed {
+        return Err(unconfirmed(consequences));
+    }
     contents::write_missing_files(CONTEXT, &agent.config, &files).await?;
     argument_files::check_first_host(CONTEXT, &agent.config, &spec).await?;
     let (seed, running) = ((seed, Some(data)), agent.member());
@@ -315,20 +351,16 @@ fn consequences(verified: &Verified, spec: &ValidSpec, rehearsal: bool) -> Strin
 }
 
 /// What the restore does not take over of the backup's nodes.
-fn node_warning(backup: &ClusterState, spec: &ValidSpec) -> Option<String> {
+fn node_warning(backup: &ClusterState, spec: &ValidSpec, former: &[String]) -> Option<String> {
     if spec.nodes.is_none() && !backup.nodes.records.is_empty() {
         return Some(
             "the spec has no `nodes` section, so the restored cluster refuses the backup's nodes"
                 .to_owned(),
         );
     }
-    let members = backup.hosts.keys().map(String::as_str);
-    let former: Vec<_> = members
-        .filter(|name| khactl_plan::nodes::has_kubelet(spec, backup, name))
-        .collect();
     (!former.is_empty()).then(|| {
         format!(
-            "the Node objects of the former members ({}) remain: run `kubectl delete node` for each name that you do not use again",
+            "the Node objects of the former members ({}) are deleted, with their Pods and any labels that you set by hand",
             former.join(", ")
         )
     })
@@ -506,6 +538,7 @@ fn seed(
         }),
         tokens: tokens.collect(),
         nodes: state.restorable_nodes(),
+        removed_nodes: Vec::new(),
         maintenance: state.restorable_maintenance(),
         pools: state.nodes.pools.clone(),
         manifests: state.manifests.sets.clone(),

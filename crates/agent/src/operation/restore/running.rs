@@ -9,6 +9,8 @@ use khactl_model::state::{GENERATION, Key, OperationState, PENDING_READ_KEYS, RE
 use khactl_plan::maintenance::backup::restore::{
     self, ARCHIVE, Admission, BYTES, ENDPOINT, POINT, REPLACED, RESTORED, SIGNER, SOURCE,
 };
+use khactl_plan::nodes::fencing::restore::forecast::Prospect;
+use khactl_plan::nodes::fencing::restore::{StoredPods, is_pruned};
 use khactl_plan::spec::encryption::{self, storage_prefix};
 use khactl_plan::spec::features::requirement;
 use khactl_proto::v1;
@@ -26,13 +28,13 @@ use crate::operation::follow::Follower;
 use crate::operation::progress::Progress;
 use crate::operation::rerun::{self, Params};
 use crate::operation::seed::Prepared;
-use crate::operation::{LOG_TIMEOUT, applied};
-use crate::pki::issue;
+use crate::operation::{LOG_TIMEOUT, applied, pod_forecast};
+use crate::pki::{issue, notes};
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
 use crate::state::features;
 use crate::state::member::Member;
-use crate::status::cluster_status;
+use crate::status::{cluster_status, nodes};
 use crate::time;
 
 /// The maximum number of Nodes listed in a warning.
@@ -168,6 +170,20 @@ async fn begin(
     if let Some(text) = khactl_plan::nodes::fencing::restore::warning(&spec, level) {
         progress.warn(VERIFY, text).await;
     }
+    progress.finish(VERIFY).await;
+
+    let data = Prepared::of(agent, &spec, input.data, &tools, progress).await?;
+    require_disk_space(member, data.rebuilt.bytes).await?;
+    warn_of_newer_nodes(&member.cluster, &spec, &data.rebuilt.nodes, progress).await;
+    if is_pruned(&spec, level) {
+        Box::pin(warn_of_deleted_pods(
+            member,
+            &spec,
+            &data.rebuilt.pods,
+            progress,
+        ))
+        .await;
+    }
     let previous = || replaced::next_path(&agent.config).map(|path| path.display().to_string());
     if !request.confirmed {
         return Err(unconfirmed(format!(
@@ -176,11 +192,6 @@ async fn begin(
             restore::way_back(host_name, previous().as_deref())
         )));
     }
-    progress.finish(VERIFY).await;
-
-    let data = Prepared::of(agent, &spec, input.data, &tools, progress).await?;
-    require_disk_space(member, data.rebuilt.bytes).await?;
-    warn_of_newer_nodes(&member.cluster, &spec, &data.rebuilt.nodes, progress).await;
     let generation = etcd_data::new_generation();
     etcd_data::stage(&agent.config, &data.rebuilt.member, generation).await?;
     params.extend([
@@ -210,6 +221,12 @@ async fn begin(
                     .await?;
             }
             _ => {}
+        }
+        if let Some(cutoffs) = &input.cutoffs {
+            member
+                .cluster
+                .propose(actor, notes::entry(&member.cluster, cutoffs)?)
+                .await?;
         }
         member.cluster.propose(actor, read_keys).await?;
         member.cluster.propose(actor, command(params)).await
@@ -287,6 +304,20 @@ async fn warn_of_unready_hosts(member: &Member, progress: &Progress<'_>) {
     }
 }
 
+async fn warn_of_deleted_pods(
+    member: &Member,
+    spec: &ValidSpec,
+    pods: &StoredPods,
+    progress: &Progress<'_>,
+) {
+    let (state, silent) = (member.cluster.state(), nodes::silent(member).await);
+    let known =
+        |name: &str| (silent.contains(name) || state.holds_node(name)).then_some(Prospect::Silent);
+    for warning in pod_forecast::warnings(spec, &state, pods, known).await {
+        progress.warn("prepare", &warning).await;
+    }
+}
+
 /// A kubelet registers its Node only when it starts.
 async fn warn_of_newer_nodes(
     cluster: &Cluster,
@@ -307,7 +338,8 @@ async fn warn_of_newer_nodes(
         let removed: Vec<_> = removed.take(NODES_NAMED).map(String::as_str).collect();
         if !removed.is_empty() {
             let text = format!(
-                "Nodes that were removed since the backup return, such as {}; run `kubectl delete node` for each afterwards",
+                "Nodes that were removed since the backup return, such as {}; afterwards, run `kubectl delete node` for each \
+                 that khactl does not delete again",
                 removed.join(", ")
             );
             progress.warn("prepare", &text).await;

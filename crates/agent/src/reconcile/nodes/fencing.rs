@@ -4,7 +4,6 @@
 mod automatic;
 mod evacuate;
 mod restore;
-mod stored;
 mod survey;
 
 use khactl_errors::codes;

@@ -7,14 +7,16 @@ use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, RecordCommand};
 use khactl_plan::monitoring::nodes::NETWORK_DOWN_TAINT;
 use khactl_plan::nodes::{
-    deletes_object, has_kubelet, labels, members_run_kubelets, needs_fresh_objects,
+    RemovedNodes, deletes_object, has_kubelet, labels, members_run_kubelets, needs_fresh_objects,
     pod_range_changes, taints,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{POLL_INTERVAL, propose};
+use super::{POLL_INTERVAL, actor, propose};
+use crate::error::AgentError;
 use crate::pki::api_client::api;
+use crate::pki::notes;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
 use crate::status::nodes::view;
@@ -128,16 +130,32 @@ async fn bar_removed(
         node => deletes_object(&state, name, node.map_or("", ManagedNode::key_pin)),
     };
     let own = removed.iter().map(String::as_str).filter(is_own).collect();
+    let (copy, generation) = (
+        state.note::<RemovedNodes>(),
+        RemovedNodes::generation(&state),
+    );
+    let forgotten = if copy.generation == generation {
+        BTreeMap::new()
+    } else {
+        copy.names
+    };
     drop(state);
     match removed_nodes::update(
         api,
         &own,
+        forgotten,
         |name| records.contains(name),
         time::wall_ms() / 1000,
     )
     .await
     {
-        Ok(()) => removed,
+        Ok(names) => {
+            let stored = keep_copy(member, &RemovedNodes { generation, names }).await;
+            if let Err(error) = stored {
+                tracing::info!(refused = %error, "the list of removed nodes was not copied");
+            }
+            removed
+        }
         // Kubernetes before 1.30 has no admission policies, and a cluster's own rules may forbid this one.
         Err(error) if matches!(error.code(), Some(400 | 403 | 404 | 422)) => {
             tracing::warn!(status = ?error.code(), "the admission policy for removed nodes was refused; their kubelets can register again");
@@ -145,6 +163,21 @@ async fn bar_removed(
         }
         Err(_) => BTreeSet::new(),
     }
+}
+
+async fn keep_copy(member: &Member, list: &RemovedNodes) -> Result<(), AgentError> {
+    let (cluster, state) = (&member.cluster, member.cluster.state());
+    let copy: RemovedNodes = state.note();
+    let is_same = copy == *list || (copy.names.is_empty() && list.names.is_empty());
+    // Otherwise the list may come from other data than its generation says.
+    let is_current =
+        list.generation == RemovedNodes::generation(&state) && !state.restore_stops_api();
+    if is_current && !is_same {
+        cluster
+            .propose_here(&actor(member), notes::entry(cluster, list)?)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Returns whether there was anything to change.
@@ -185,34 +218,37 @@ async fn update_objects(
     barred: &BTreeSet<String>,
 ) -> bool {
     let mut complete = true;
+    let removed: RemovedNodes = member.cluster.state().note();
     let network_down = view(spec, &member.cluster.state(), &member.nodes.borrow()).network_down();
     for node in nodes {
         let (state, name) = (member.cluster.state(), node.name());
-        let outcome: Result<(), ApiError> =
-            if barred.contains(name) && deletes_object(&state, name, node.key_pin()) {
-                node.delete(api).await
-            } else if has_kubelet(spec, &state, name)
+        let outcome: Result<(), ApiError> = if (barred.contains(name)
+            && deletes_object(&state, name, node.key_pin()))
+            || removed.has_returned(&state, name, &node.facts())
+        {
+            node.delete(api).await
+        } else if has_kubelet(spec, &state, name)
                 // A node whose pool the spec lacks keeps its labels and taints.
                 && let Some(own) = spec.for_pool(state.pool_of(name))
+        {
+            let mut wanted = marks(&own, state.hosts.contains_key(name));
+            if network_down.contains(name) {
+                wanted.taints.push(NETWORK_DOWN_TAINT.to_owned());
+            }
+            let record = &state.nodes.records[name];
+            let marked = node.mark(api, &record.key_pin, &wanted, removable).await;
+            if spec
+                .effective_pod_cidr()
+                .ranges()
+                .any(|range| range.address().is_ipv4() != record.address.is_ipv4())
             {
-                let mut wanted = marks(&own, state.hosts.contains_key(name));
-                if network_down.contains(name) {
-                    wanted.taints.push(NETWORK_DOWN_TAINT.to_owned());
-                }
-                let record = &state.nodes.records[name];
-                let marked = node.mark(api, &record.key_pin, &wanted, removable).await;
-                if spec
-                    .effective_pod_cidr()
-                    .ranges()
-                    .any(|range| range.address().is_ipv4() != record.address.is_ipv4())
-                {
-                    marked.and(node.record_second_address(api, record.address).await)
-                } else {
-                    marked
-                }
+                marked.and(node.record_second_address(api, record.address).await)
             } else {
-                continue;
-            };
+                marked
+            }
+        } else {
+            continue;
+        };
         if let Err(error) = outcome {
             tracing::debug!(node = name, status = ?error.code(), "a Node was not updated");
             complete = false;

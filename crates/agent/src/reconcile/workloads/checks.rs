@@ -3,6 +3,7 @@
 //! A missing key in the view means "not examined yet", so a loop publishes only conclusive results. Otherwise a new leader would
 //! resolve alerts whose cause persists.
 
+use khactl_errors::codes;
 use khactl_kube::builtin::KUBEADM;
 use khactl_kube::health::{self, Debounce, Rollouts};
 use khactl_kube::node;
@@ -62,7 +63,7 @@ pub(super) async fn approve_certificates(member: &Member) {
 
 pub(super) async fn survey(member: &Member) {
     let (mut debounce, mut current) = (Debounce::default(), CurrentSpec::default());
-    let mut rollouts = Rollouts::default();
+    let (mut rollouts, mut stuck) = (Rollouts::default(), Debounce::default());
     let mut interval = survey_interval(0);
     loop {
         time::pause(interval).await;
@@ -81,6 +82,16 @@ pub(super) async fn survey(member: &Member) {
         if let Ok(advisories) = health::ignored_policies(&api, &spec).await {
             member.workloads.leader.send_modify(|view| {
                 view.advisories.insert("policies", advisories);
+            });
+        }
+        if let Ok(findings) = health::stuck_stateful_sets(&api, &nodes).await
+            && let Some(findings) = stuck.confirm(findings)
+        {
+            let is_advisory = |found: &Problem| found.code == codes::STATEFUL_SET_WAITS;
+            let (advisories, problems) = findings.into_iter().partition(is_advisory);
+            member.workloads.leader.send_modify(|view| {
+                view.problems.insert("stateful-sets", problems);
+                view.advisories.insert("stateful-sets", advisories);
             });
         }
         if let Err(error) = rollouts

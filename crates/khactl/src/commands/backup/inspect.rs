@@ -1,5 +1,6 @@
 //! `khactl backup show` and `verify`. Decrypted data stays in memory.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -7,9 +8,10 @@ use std::path::Path;
 use futures::{StreamExt, stream};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish};
 use khactl_backup::{
-    Catalog, Chain, Error, Keys, Manifest, Point, Target, open_segment, read_archive,
+    Catalog, Chain, Error, Keys, Manifest, Opened, Point, Target, open_segment, read_archive,
 };
 use khactl_errors::{chain, codes};
+use khactl_model::state::ClusterState;
 use serde::Serialize;
 
 use super::{failed, source};
@@ -23,9 +25,18 @@ use crate::timestamp;
 const DOWNLOADS: usize = 8;
 
 #[derive(Serialize)]
-struct Verified {
+struct Archive {
     #[serde(flatten)]
     manifest: Manifest,
+    /// The directories of the node bundles that its spec names.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    node_bundles: BTreeSet<String>,
+}
+
+#[derive(Serialize)]
+struct Verified {
+    #[serde(flatten)]
+    archive: Archive,
     signer_checked: bool,
     segments: usize,
     restorable_revision: i64,
@@ -34,24 +45,22 @@ struct Verified {
 
 pub(super) async fn show(args: &BackupReadArgs, output: Output) -> Result<(), Failure> {
     let reader = Reader::new(args, output)?;
-    let (manifest, _) = reader.open(Catalog::choose_restorable).await?;
-    output.show(&manifest, || {
-        let files = manifest.files.iter();
+    let (archive, _) = reader.open(Catalog::choose_restorable).await?;
+    output.show(&archive, || {
+        let files = archive.manifest.files.iter();
         let rows = files.map(|(name, file)| vec![name.clone(), HumanBytes(file.size).to_string()]);
-        format!(
-            "{}\n\n{}",
-            origin(&manifest),
-            table(&["FILE", "SIZE"], rows)
-        )
+        format!("{}\n\n{}", origin(&archive), table(&["FILE", "SIZE"], rows))
     })
 }
 
 pub(super) async fn verify(args: &BackupReadArgs, output: Output) -> Result<(), Failure> {
     let reader = Reader::new(args, output)?;
-    let (manifest, stored) = reader.open(|catalog| catalog.choose(Point::Latest)).await?;
+    let (archive, stored) = reader.open(|catalog| catalog.choose(Point::Latest)).await?;
     let mut segments = Vec::new();
     if let Some((target, chain)) = stored {
-        reader.verify_segments(&*target, &chain, &manifest).await?;
+        reader
+            .verify_segments(&*target, &chain, &archive.manifest)
+            .await?;
         segments = chain.segments;
     }
     if args.signer.is_none() {
@@ -59,7 +68,7 @@ pub(super) async fn verify(args: &BackupReadArgs, output: Output) -> Result<(), 
             "the signer was not checked, and anyone can encrypt an archive to a recipient: pass --signer",
         );
     }
-    let full = &manifest.description;
+    let full = &archive.manifest.description;
     let (revisions, times) = (
         segments.iter().map(|s| s.last),
         segments.iter().map(|s| s.to_ms),
@@ -69,12 +78,12 @@ pub(super) async fn verify(args: &BackupReadArgs, output: Output) -> Result<(), 
         segments: segments.len(),
         restorable_revision: revisions.fold(full.revision, i64::max),
         restorable_until_ms: times.fold(full.created_at_ms, i64::max),
-        manifest,
+        archive,
     };
     output.show(&verified, || {
         format!(
             "{}\n\nThe archive and {} are intact. They restore up to {} (revision {}).",
-            origin(&verified.manifest),
+            origin(&verified.archive),
             khactl_errors::counted(verified.segments, "segment", "segments"),
             timestamp::show(verified.restorable_until_ms),
             verified.restorable_revision
@@ -82,10 +91,23 @@ pub(super) async fn verify(args: &BackupReadArgs, output: Output) -> Result<(), 
     })
 }
 
-fn origin(manifest: &Manifest) -> String {
+fn node_bundles(opened: &Opened) -> Option<BTreeSet<String>> {
+    let mut snapshot: serde_json::Value =
+        serde_json::from_slice(opened.entries.get("state.json")?).ok()?;
+    let state: ClusterState = serde_json::from_value(snapshot.get_mut("state")?.take()).ok()?;
+    let spec = state.readable_spec()?;
+    Some(spec.nodes.as_ref()?.bundles().map(str::to_owned).collect())
+}
+
+fn origin(archive: &Archive) -> String {
+    let manifest = &archive.manifest;
+    let nodes = archive
+        .node_bundles
+        .iter()
+        .map(|directory| format!("\nnodes     need the node bundle {directory}"));
     let full = &manifest.description;
     format!(
-        "cluster   {} ({})\ncreated   {} on {}, revision {}\nversions  Kubernetes {}, etcd {}, khactl {}\nbundle    {}\nsigner    {}",
+        "cluster   {} ({})\ncreated   {} on {}, revision {}\nversions  Kubernetes {}, etcd {}, khactl {}\nbundle    {}{}\nsigner    {}",
         full.cluster_name,
         full.cluster_id,
         timestamp::show(full.created_at_ms),
@@ -95,6 +117,7 @@ fn origin(manifest: &Manifest) -> String {
         full.etcd,
         full.khactl,
         full.bundle_digest,
+        nodes.collect::<Vec<_>>().concat(),
         manifest.signer
     )
 }
@@ -128,7 +151,7 @@ impl<'a> Reader<'a> {
     async fn open(
         &self,
         choose: impl FnOnce(&Catalog) -> khactl_backup::Result<Chain>,
-    ) -> Result<(Manifest, Option<Stored>), Failure> {
+    ) -> Result<(Archive, Option<Stored>), Failure> {
         let (args, failed) = (self.args, failed(&self.context));
         let path = Path::new(&args.source);
         if !source::is_s3(&args.source)? && !path.is_dir() {
@@ -153,21 +176,21 @@ impl<'a> Reader<'a> {
         let catalog = catalog.history(args.history.as_deref()).map_err(&failed)?;
         let chain = choose(&catalog).map_err(&failed)?;
         let object = chain.full.path(&id);
-        let manifest = match target.local_path(&object) {
+        let archive = match target.local_path(&object) {
             Some(file) => self.read_file(&file)?,
             None => {
                 self.download(&*target, &object, chain.size, &scratch)
                     .await?
             }
         };
-        if manifest.description.cluster_id != id {
+        if archive.manifest.description.cluster_id != id {
             return Err(failed(Error::Altered {
                 object,
                 cause: "its content does not match its name".into(),
             }));
         }
-        chain.check_archive(&manifest).map_err(&failed)?;
-        Ok((manifest, Some((target, chain))))
+        chain.check_archive(&archive.manifest).map_err(&failed)?;
+        Ok((archive, Some((target, chain))))
     }
 
     async fn download(
@@ -176,7 +199,7 @@ impl<'a> Reader<'a> {
         object: &str,
         size: u64,
         file: &Path,
-    ) -> Result<Manifest, Failure> {
+    ) -> Result<Archive, Failure> {
         let bar = self.bar("download", size);
         let copied = target
             .get(object, file, &|done| bar.set_position(done))
@@ -186,15 +209,14 @@ impl<'a> Reader<'a> {
         self.read_file(file)
     }
 
-    fn read_file(&self, path: &Path) -> Result<Manifest, Failure> {
+    fn read_file(&self, path: &Path) -> Result<Archive, Failure> {
         let file = File::open(path).map_err(|error| input::unreadable(path, chain(&error)))?;
         let size = file.metadata().map_or(0, |metadata| metadata.len());
         let archive = self.bar("archive", size).wrap_read(file);
         let signer = self.args.signer.as_deref();
-        let manifest = read_archive(archive, &self.keys, signer, &mut io::sink(), u64::MAX)
-            .map_err(failed(&self.context))?
-            .manifest;
-        let found = &manifest.description.cluster_id;
+        let opened = read_archive(archive, &self.keys, signer, &mut io::sink(), u64::MAX)
+            .map_err(failed(&self.context))?;
+        let found = &opened.manifest.description.cluster_id;
         match &self.args.cluster {
             Some(wanted) if wanted != found => Err(Failure::new(
                 codes::ARCHIVE_CLUSTER_MISMATCH,
@@ -202,7 +224,10 @@ impl<'a> Reader<'a> {
                 format!("it is a backup of the cluster {found}, not of {wanted}"),
                 "check the archive's name and --cluster",
             )),
-            _ => Ok(manifest),
+            _ => Ok(Archive {
+                node_bundles: node_bundles(&opened).unwrap_or_default(),
+                manifest: opened.manifest,
+            }),
         }
     }
 

@@ -8,14 +8,14 @@
 //! A boot gets consent only while its node has no fence. So every boot with consent began before the fence did, and the power-off
 //! has ended it. Each change gives a fence a new ID, which makes every command of a deposed leader fail.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::{NodeCommand, not_found};
 use crate::command::Command;
 use crate::state::journal::outdated;
-use crate::state::{ClusterState, Refused};
+use crate::state::{ClusterState, Note, Refused};
 
 /// The feature level of fencing.
 pub const FENCING_LEVEL: u32 = 3;
@@ -58,10 +58,34 @@ pub enum FenceStage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsettledRestore {
     pub id: u64,
-    /// etcd has no stateful Pod left that a kubelet would have to start. No API server runs until then.
+    /// Each stateful Pod that is left in etcd runs, or its kubelet is held. No API server runs until then.
     pub pruned: bool,
     /// The node records are those of a backup or of a survivor that may have lagged, so there may be other nodes.
     pub records_outdated: bool,
+}
+
+/// The nodes whose kubelets wait for the end of an [`UnsettledRestore`]. The leader records them before the API serves, so its successors hold them too.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Held {
+    /// See [`ClusterState::unsettled_restore_name`].
+    pub restore: String,
+    pub nodes: BTreeSet<String>,
+}
+
+impl Note for Held {
+    const NAME: &str = "held-kubelets";
+}
+
+impl Held {
+    /// Those of the unsettled restore.
+    pub fn nodes(state: &ClusterState) -> BTreeSet<String> {
+        let (held, restore) = (state.note::<Self>(), state.unsettled_restore_name());
+        if restore == Some(held.restore) {
+            held.nodes
+        } else {
+            BTreeSet::new()
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

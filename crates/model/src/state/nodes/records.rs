@@ -1,7 +1,7 @@
 //! Admits and removes nodes, and records their addresses and pod ranges.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use khactl_errors::codes;
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,19 @@ impl From<RecordCommand> for Command {
 }
 
 impl RecordCommand {
+    /// Removes a host that has a Node object but no record. Only a record can be removed, so it first gets one that no key matches.
+    pub fn remove_unrecorded(name: String) -> [Self; 2] {
+        let record = NodeRecord {
+            address: Ipv4Addr::UNSPECIFIED.into(),
+            key_pin: String::new(),
+            pod_cidrs: Vec::new(),
+            admitted_at_ms: 0,
+            stopping: true,
+        };
+        let records = [(name.clone(), record)].into();
+        [Self::Restore { records }, Self::Remove { name }]
+    }
+
     pub(super) fn audit_text(&self) -> Option<String> {
         Some(match self {
             Self::Admit {

@@ -60,7 +60,7 @@ pub(crate) fn stop_for_defragmentation(cx: &Cx<'_>) -> Option<Plan> {
     Some(plan)
 }
 
-/// Whether etcd has to drop the other members itself, because the recovery could not prepare a copy.
+/// Whether etcd has to drop the other members itself, because the recovery could only copy the data.
 pub(super) fn recovers_in_place(cx: &Cx<'_>) -> bool {
     cx.host.etcd.alone && prepared(cx).is_some_and(|recovery| recovery.not_bumped.is_some())
 }

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use khactl_errors::{codes, counted};
 use khactl_model::nodes::NodeReport;
 use khactl_model::spec::{NodesSpec, PodNetwork};
+use khactl_model::state::Held;
 use khactl_model::status::{ClusterStatus, Problem};
 
 use super::{NodesView, PATH_CODES, Paths, Phase, field};
@@ -84,6 +85,7 @@ pub(super) fn add(
             "it fetches the bundle from any member that has it; if none does, run `khactl bundle import` on a member",
         ));
     }
+    let held = Held::nodes(view.state);
     for (name, record) in &view.state.nodes.records {
         let phase = view.phase(name, record);
         if matches!(phase, Phase::Maintenance | Phase::Removing) {
@@ -97,7 +99,9 @@ pub(super) fn add(
             .hosts
             .iter()
             .any(|host| host.name == *name && host.state == "silent");
-        if is_lost_member || matches!(phase, Phase::Joining | Phase::Rebooting) {
+        let is_starting =
+            matches!(phase, Phase::Joining | Phase::Rebooting) && !held.contains(name);
+        if is_lost_member || is_starting {
             continue;
         }
         if view.state.nodes.fencing.confirmed(name).is_none() {
@@ -106,7 +110,11 @@ pub(super) fn add(
         if let Some(report) = view.facts.report(name, view.boot_ms) {
             found.extend(of_report(name, report, view.wall_ms));
             found.extend(ignores_pulls(view, spec, name, report));
-            found.extend((phase == Phase::NotReady).then(|| not_ready(view, spec, name, report)));
+            if held.contains(name) {
+                found.push(held_kubelet(name));
+            } else if phase == Phase::NotReady {
+                found.push(not_ready(view, spec, name, report));
+            }
         } else if phase == Phase::Silent {
             let advice = format!(
                 "check that {} is up and reaches the members on port 9443, and run `systemctl status khanode` there. If the host is \
@@ -163,6 +171,20 @@ fn problem(code: &str, host: &str, text: impl Into<String>, advice: impl Into<St
         text: text.into(),
         advice: advice.into(),
     }
+}
+
+fn held_kubelet(name: &str) -> Problem {
+    problem(
+        codes::NODE_STATUS_KUBELET_HELD,
+        name,
+        "its kubelet is held after a restore or a recovery, because a StatefulSet's Pod on its disk may have a successor on another \
+         node. Meanwhile, Kubernetes evicts no Pods from lost nodes",
+        format!(
+            "it starts once every other node has reported no successor, or is fenced or removed. That takes up to a minute; \
+             otherwise {} names the nodes and the commands",
+            codes::NODE_FENCE_AWAITS_RESTORE
+        ),
+    )
 }
 
 fn of_report(name: &str, report: &NodeReport, wall_ms: i64) -> Vec<Problem> {

@@ -1,16 +1,19 @@
 //! A restore can bring back a StatefulSet's Pod whose successor still runs, on a node that the backup cannot name. So no such Pod
 //! starts until every node has stopped the Pods that the restored data lacks:
 //!
-//! 1. Before an API server starts, the leader deletes from etcd each stateful Pod that its node does not report as running. A Pod
-//!    that still runs has no successor, and is not disturbed.
-//! 2. The API serves, but the StatefulSet controller is off, so nothing replaces the deleted Pods.
-//! 3. Once every node has caught up, or is fenced or removed, the controller starts.
+//! 1. Before an API server starts, the nodes stop their kubelets, and report their Pods. The leader deletes from etcd each stateful
+//!    Pod that its node has neither running nor on its disk. A Pod that still runs has no successor, and is not disturbed.
+//! 2. The API serves, but the StatefulSet controller is off, so nothing replaces the deleted Pods. A Pod that is only on the disk
+//!    may have a successor, so its node's kubelet stays [`Held`]. The other kubelets start.
+//! 3. Once every node has caught up, or is fenced or removed, the controller and the held kubelets start.
 
-use std::collections::BTreeSet;
+pub mod forecast;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use khactl_model::nodes::{KEY_MARK, StatefulPods};
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::{FENCING_LEVEL, UnsettledRestore};
+use khactl_model::state::{ClusterState, FENCING_LEVEL, Held, UnsettledRestore};
 
 use super::{Leases, View, has_kubelet};
 use crate::nodes::members_run_kubelets;
@@ -29,18 +32,38 @@ pub fn set_of(pod: &str) -> Option<&str> {
     ordinal.parse::<u32>().is_ok().then_some(set)
 }
 
+/// Whether a restore or a recovery of this cluster takes step 1.
+pub fn is_pruned(spec: &ValidSpec, feature_level: u32) -> bool {
+    spec.nodes.is_some() && feature_level >= FENCING_LEVEL && storage_prefix(spec).is_some()
+}
+
 /// What the operator is told before a restore.
 pub fn warning(spec: &ValidSpec, feature_level: u32) -> Option<&'static str> {
     spec.nodes.as_ref()?;
-    Some(
-        if feature_level >= FENCING_LEVEL && storage_prefix(spec).is_some() {
-            "StatefulSets get no new Pods until every node has reported, or is fenced or removed. Their Pods on a node that does not \
-         report are replaced"
-        } else {
-            "a StatefulSet's Pod that has moved since the backup may run twice, so scale it down first. Preventing that needs feature \
+    Some(if is_pruned(spec, feature_level) {
+        "Pods that are newer than the backup are stopped, and lose their ephemeral volumes. StatefulSets get no new Pods until every \
+         node has reported, or is fenced or removed"
+    } else {
+        "a StatefulSet's Pod that has moved since the backup may run twice, so scale it down first. Preventing that needs feature \
          level 3, and all objects in khactl's etcd"
-        },
-    )
+    })
+}
+
+/// A node's [`khactl_model::nodes::Desired::hold_kubelet`].
+pub fn holds_kubelet(state: &ClusterState, name: &str) -> Option<bool> {
+    let restore = state.nodes.fencing.restore?;
+    Some(!restore.pruned || Held::nodes(state).contains(name))
+}
+
+/// What step 1 reads from etcd.
+#[derive(Debug, Default)]
+pub struct StoredPods {
+    /// By `NAMESPACE/NAME`.
+    pub pods: BTreeMap<String, RestoredPod>,
+    /// The UIDs of all Pods that have an ordinal in their names, whatever owns them.
+    pub uids: BTreeSet<String>,
+    /// The Nodes that are not seen to have khactl's annotation.
+    pub unmarked: BTreeSet<String>,
 }
 
 /// A StatefulSet's Pod in the restored data.
@@ -70,23 +93,49 @@ impl<'a> View<'a> {
             .is_some_and(|report| report.stateful_pods.is_none())
     }
 
-    /// Whether it is worth waiting for a report that would spare this Pod a restart.
+    /// Whether it is worth waiting for a report that would spare this Pod its deletion.
     pub fn expects_report(&self, pod: &RestoredPod) -> bool {
-        let RestoredPod::Readable { node, .. } = pod else {
+        let RestoredPod::Readable { uid, node } = pod else {
             return false;
         };
         // A former member on which the backup is restored has yet to attach its node agent.
         let attaches = self.state.hosts.contains_key(node) && members_run_kubelets(self.spec);
         (attaches || has_kubelet(self.spec, self.state, node))
             && !self.state.holds_node(node)
-            && self.stateful_pods(node).is_none()
+            && self
+                .stateful_pods(node)
+                .is_none_or(|pods| !pods.complete && !pods.uids.contains(uid))
             && !self.has_older_agent(node)
             && self
                 .unreachable_ms(node)
                 .is_none_or(|ms| ms < UNREACHABLE_MS)
     }
 
-    /// Whether step 1 keeps this Pod. `unmarked` are the Nodes without khactl's annotation. A Pod also stays if its node could never
+    /// Step 1: the Pods to delete, and the kubelets to hold.
+    pub fn prune(&self, stored: &StoredPods) -> (Vec<String>, Held) {
+        let (mut deleted, mut nodes) = (Vec::new(), BTreeSet::new());
+        for (name, pod) in &stored.pods {
+            match pod {
+                _ if self.keeps(pod, &stored.unmarked) => {}
+                RestoredPod::Readable { uid, node } if self.can_hold(node, uid, stored) => {
+                    nodes.insert(node.clone());
+                }
+                _ => deleted.push(name.clone()),
+            }
+        }
+        let restore = self.state.unsettled_restore_name().unwrap_or_default();
+        (deleted, Held { restore, nodes })
+    }
+
+    /// A node that runs a Pod which the data lacks needs its kubelet to stop that one, or step 3 would never come.
+    fn can_hold(&self, node: &str, uid: &str, stored: &StoredPods) -> bool {
+        let pods = self.stateful_pods(node);
+        !self.state.holds_node(node)
+            && pods
+                .is_some_and(|pods| pods.on_disk.contains(uid) && pods.uids.is_subset(&stored.uids))
+    }
+
+    /// Whether this Pod stays without a hold. `unmarked` are the Nodes without khactl's annotation. A Pod also stays if its node could never
     /// confirm that it has stopped, because a replacement would then be what runs twice.
     pub fn keeps(&self, pod: &RestoredPod, unmarked: &BTreeSet<String>) -> bool {
         let is_worker =
@@ -125,7 +174,7 @@ pub struct Restored {
 #[derive(Debug, Clone)]
 pub struct CatchUp {
     restore: UnsettledRestore,
-    /// A node stays in here if it is lost afterwards, because etcd has no Pod that it could start.
+    /// A node stays in here if it is lost afterwards, because it can start no Pod that etcd lacks.
     done: BTreeSet<String>,
     leases: Leases,
     not_before_ms: u64,

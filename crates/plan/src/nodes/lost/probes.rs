@@ -16,7 +16,7 @@ const WAN_SLOWDOWN: u32 = 3;
 const BATCH: usize = 256;
 /// A result may be this many rounds overdue before it is stale.
 const OVERDUE_ROUNDS: u64 = 6;
-const KUBELET_PORT: u16 = 10_250;
+pub const KUBELET_PORT: u16 = 10_250;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {

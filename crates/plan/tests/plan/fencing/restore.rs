@@ -6,9 +6,12 @@ use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName::{KubeApiserver, KubeControllerManager};
 use khactl_model::facts::VipPeerFact;
 use khactl_model::nodes::{KEY_MARK, NodeObject, StatefulPods};
-use khactl_model::state::{FenceCommand, GENERATION};
+use khactl_model::state::{FenceCommand, GENERATION, Held};
 use khactl_plan::effect::Effect;
-use khactl_plan::nodes::fencing::restore::{CatchUp, REPORT_WAIT_MS, Restored, RestoredPod};
+use khactl_plan::nodes::fencing::restore::forecast::{self, Prospect};
+use khactl_plan::nodes::fencing::restore::{
+    CatchUp, REPORT_WAIT_MS, Restored, RestoredPod, StoredPods, holds_kubelet,
+};
 
 use super::{Leader, NAMES};
 use crate::fake::FakeCluster;
@@ -26,6 +29,7 @@ fn report(leader: &mut Leader, name: &str, uids: &[&str], complete: bool) {
     let pods = StatefulPods {
         restore: leader.state.unsettled_restore_name().unwrap(),
         uids: set(uids),
+        on_disk: set(&[&format!("on-{name}")]),
         complete,
     };
     leader.hear(name, "first", |report| report.stateful_pods = Some(pods));
@@ -42,7 +46,8 @@ fn a_pod_stays_if_its_node_has_run_it_since_the_restore_or_cannot_tell() {
     let view = leader.view();
     for (pod, stays, waits) in [
         (pod("a", "n1"), true, false),
-        (pod("b", "n1"), false, false),
+        // Its kubelet has yet to stop, and then the node reports its disk.
+        (pod("b", "n1"), false, true),
         (pod("b", "n2"), false, true),
         (pod("c", "n3"), true, false),
         (pod("a", ""), false, false),
@@ -61,6 +66,76 @@ fn a_pod_stays_if_its_node_has_run_it_since_the_restore_or_cannot_tell() {
     leader.lose("n2", 0, false);
     leader.now_ms = 5_000;
     assert!(!leader.view().expects_report(&pod("b", "n2")));
+}
+
+/// Each Pod is named after its UID.
+fn stored(pods: &[(&str, &str)]) -> StoredPods {
+    StoredPods {
+        pods: pods
+            .iter()
+            .map(|(uid, node)| ((*uid).to_owned(), pod(uid, node)))
+            .collect(),
+        uids: pods.iter().map(|(uid, _)| (*uid).to_owned()).collect(),
+        unmarked: set(&["worker"]),
+    }
+}
+
+#[test]
+fn a_pod_on_the_disk_holds_its_kubelet_unless_that_has_a_successor_to_stop() {
+    let mut leader = Leader::new(false);
+    let id = leader.restore().id;
+    let holds = |leader: &Leader| NAMES.map(|name| holds_kubelet(&leader.state, name));
+    assert_eq!(holds(&leader), [Some(true); 3]);
+    report(&mut leader, "n1", &["runs"], true);
+    report(&mut leader, "n2", &["successor"], true);
+    report(&mut leader, "n3", &[], true);
+    let pods = stored(&[
+        ("runs", "n1"),
+        ("on-n1", "n1"),
+        ("on-n2", "n2"),
+        ("moved", "n3"),
+    ]);
+    assert!(!leader.view().expects_report(&pods.pods["moved"]));
+    let (deleted, held) = leader.view().prune(&pods);
+    assert_eq!(deleted, ["moved", "on-n2"]);
+    leader.apply(super::note(&held));
+    leader.apply(FenceCommand::Pruned { id });
+    assert_eq!(holds(&leader), [true, false, false].map(Some));
+    leader.apply(FenceCommand::Settle { id });
+    assert_eq!(holds(&leader), [None; 3]);
+
+    let id = leader.restore().id;
+    leader.apply(FenceCommand::Pruned { id });
+    assert_eq!(
+        holds(&leader),
+        [Some(false); 3],
+        "the note is of another restore"
+    );
+}
+
+#[test]
+fn the_forecast_names_each_pod_that_may_be_deleted() {
+    let pods = stored(&[
+        ("a", "n1"),
+        ("b", "n2"),
+        ("c", "cp2"),
+        ("d", "worker"),
+        ("e", ""),
+    ]);
+    let nodes = [("n1", Prospect::Answers), ("n2", Prospect::Silent)];
+    let lines = forecast::warnings(
+        &pods,
+        &nodes.map(|(name, one)| (name.to_owned(), one)).into(),
+    );
+    let expected = [
+        ("cp2 will not", "anew: c"),
+        ("n2 does not", "anew: b"),
+        ("these", "40 s: a"),
+    ];
+    assert_eq!(lines.len(), expected.len(), "{lines:?}");
+    for (line, (start, end)) in lines.iter().zip(expected) {
+        assert!(line.starts_with(start) && line.ends_with(end), "{line}");
+    }
 }
 
 #[test]
@@ -195,6 +270,16 @@ fn after_a_restore_or_a_recovery_the_api_waits_and_then_the_controller() {
         let mut crashed = cluster.clone();
         crashed.exit("cp1", KubeControllerManager, 0);
         assert_eq!(starts_controller(&crashed), Some(false));
+
+        let evicts = |cluster: &FakeCluster| {
+            !format!("{:?}", cluster.plan("cp1").effects).contains("=-taint-eviction")
+        };
+        assert!(evicts(&crashed));
+        crashed.propose(super::note(&Held {
+            restore: crashed.state.unsettled_restore_name().unwrap(),
+            nodes: set(&["n1"]),
+        }));
+        assert!(!evicts(&crashed));
 
         cluster.propose(FenceCommand::Settle { id }.into());
         assert_eq!(starts_controller(&cluster), Some(true));

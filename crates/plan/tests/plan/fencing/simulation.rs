@@ -1,13 +1,14 @@
 //! Three machines, and one StatefulSet Pod whose copies would write to one volume. Machines lose power, boot, pause and are cut off;
 //! probes lag; fence commands fail and hang; the Pod is evicted; etcd is restored, also by a leader that knows no fence. Every step of
 //! a leader's work on a fence may be delayed by minutes, which is what a deposed leader amounts to.
-
-use std::collections::BTreeSet;
+//! The whole site loses power, its machines boot early or late, and the cluster is recovered.
 
 use khactl_model::nodes::{Desired, NodeFacts, Reach, StatefulPods};
 use khactl_model::state::{Fence, FenceCommand, FenceStage, Fencing};
 use khactl_plan::nodes::fencing::gate::{self, Permission};
-use khactl_plan::nodes::fencing::restore::{CatchUp, Restored, RestoredPod};
+use khactl_plan::nodes::fencing::restore::{
+    CatchUp, Restored, RestoredPod, StoredPods, holds_kubelet,
+};
 use khactl_plan::nodes::fencing::{Remains, Step, Verdict};
 use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
@@ -28,6 +29,15 @@ enum Control {
     NoBarrier,
     KeepsRestoredPods,
     ControllerStaysOn,
+    NoHold,
+    NoReportOfDisk,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Violation {
+    RunsTwice,
+    /// A restore has deleted a Pod whose data is on a node that had reported.
+    DeletedUnmoved,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -50,6 +60,12 @@ struct Machine {
     has_stopped: bool,
     /// The UID of the Pod whose container runs.
     runs: Option<u64>,
+    /// The UID of the Pod whose data the kubelet's directory has.
+    on_disk: Option<u64>,
+    /// It has reported since the last restore.
+    has_reported: bool,
+    /// After a power cut of the site, it boots at this time.
+    boots_at_ms: u64,
     lease: u64,
     /// Its kubelet is restarting.
     blind_until_ms: u64,
@@ -94,6 +110,10 @@ struct World {
     catch_up: Option<CatchUp>,
     serial: u64,
     deletions: u64,
+    /// The API is down until the recovery at this time.
+    recovery_ms: Option<u64>,
+    holds: u64,
+    has_deleted_unmoved: bool,
 }
 
 impl World {
@@ -110,6 +130,9 @@ impl World {
             catch_up: None,
             serial: 0,
             deletions: 0,
+            recovery_ms: None,
+            holds: 0,
+            has_deleted_unmoved: false,
         }
     }
 
@@ -138,6 +161,8 @@ impl World {
         let (now_ms, choice) = (self.leader.now_ms, self.below(300));
         let machine = &mut self.machines[index];
         match choice {
+            _ if now_ms < machine.boots_at_ms => {}
+            _ if now_ms == machine.boots_at_ms => machine.booted_ms = Some(now_ms),
             0..3 => self.power_off(index),
             3..15 => machine.booted_ms = machine.booted_ms.or(Some(now_ms)),
             15 => machine.link = Link::Cut,
@@ -155,9 +180,26 @@ impl World {
         }
     }
 
+    /// The survivor has the newest data, or that of the last backup.
+    fn cut_power_or_recover(&mut self) {
+        let now_ms = self.leader.now_ms;
+        if self.recovery_ms.take_if(|at_ms| now_ms >= *at_ms).is_some() {
+            let lags = self.one_in(3);
+            self.restore(self.backup.filter(|_| lags).unwrap_or(self.etcd));
+        } else if now_ms < FAULTY_S * 1_000 && self.one_in(1_000) {
+            for index in 0..NAMES.len() {
+                self.power_off(index);
+                let limit_s = if self.one_in(3) { 200 } else { 20 };
+                self.machines[index].boots_at_ms = now_ms + (1 + self.below(limit_s)) * 1_000;
+            }
+            self.tasks.clear();
+            self.recovery_ms = Some(now_ms + self.below(90) * 1_000);
+        }
+    }
+
     fn api_serves(&self) -> bool {
         let restore = self.leader.state.nodes.fencing.restore;
-        restore.is_none_or(|restore| restore.pruned)
+        self.recovery_ms.is_none() && restore.is_none_or(|restore| restore.pruned)
     }
 
     /// The kubelet stops the Pod, and then deletes it.
@@ -168,10 +210,13 @@ impl World {
     }
 
     fn back_up_or_restore(&mut self) {
-        let Some(backup) = self.backup.take() else {
-            self.backup = Some(self.etcd);
-            return;
-        };
+        match self.backup.take() {
+            Some(backup) => self.restore(backup),
+            None => self.backup = Some(self.etcd),
+        }
+    }
+
+    fn restore(&mut self, backup: Etcd) {
         self.etcd = backup;
         let mut fences = self.leader.state.nodes.fencing.fences.clone();
         if self.one_in(2) {
@@ -193,6 +238,7 @@ impl World {
         for index in 0..NAMES.len() {
             self.serial += 1;
             self.etcd.nodes[index].version = self.serial;
+            self.machines[index].has_reported = false;
             self.machines[index].blind_until_ms = self.leader.now_ms + (3 + self.below(20)) * 1_000;
         }
     }
@@ -211,7 +257,9 @@ impl World {
         let (boot_id, node) = (booted_ms.to_string(), self.etcd.nodes[index]);
         let sees_api = api_serves && machine.link != Link::Cut && now_ms >= machine.blind_until_ms;
         let obeys = self.control != Some(Control::NoGate);
+        let is_reached = is_reached && self.recovery_ms.is_none();
         if is_reached {
+            machine.desired.hold_kubelet = holds_kubelet(&leader.state, name);
             machine.desired.gate = gate::of(&leader.spec, &leader.state, name);
             machine.desired.stop = leader.state.holds_node(name);
         }
@@ -222,7 +270,10 @@ impl World {
                 _ => !obeys,
             };
         machine.has_stopped = machine.desired.stop;
-        let has_kubelet = machine.has_consent && !machine.has_stopped;
+        let is_held = machine.desired.holds_kubelet();
+        let has_kubelet = machine.has_consent
+            && !machine.has_stopped
+            && (!is_held || self.control == Some(Control::NoHold));
         if machine.has_stopped {
             machine.runs = None;
         } else if has_kubelet && sees_api && syncs {
@@ -233,10 +284,15 @@ impl World {
                 .map(|(uid, _)| uid);
             // A kubelet admits no Pod under the taint.
             machine.runs = own.filter(|_| !node.tainted || machine.runs == own);
+            machine.on_disk = machine.runs;
             machine.lease += 1;
         }
         if is_reached {
+            let reports_disk = is_held && self.control != Some(Control::NoReportOfDisk);
+            let on_disk = machine.on_disk.filter(|_| reports_disk);
+            machine.has_reported = true;
             let pods = StatefulPods {
+                on_disk: on_disk.iter().map(u64::to_string).collect(),
                 restore: leader.state.unsettled_restore_name().unwrap_or_default(),
                 uids: machine.runs.iter().map(u64::to_string).collect(),
                 complete: true,
@@ -268,7 +324,7 @@ impl World {
         let (name, now_ms) = (NAMES[index], self.leader.now_ms);
         let lease = self.machines[index].lease.to_string();
         self.leader.leases.observe(name, Some(lease), now_ms);
-        if !self.one_in(4) {
+        if self.recovery_ms.is_some() || !self.one_in(4) {
             return;
         }
         if let Some(consent) = self.leader.view().consents() {
@@ -319,12 +375,33 @@ impl World {
                 self.leader.apply(FenceCommand::Settle { id });
             }
         } else if prunes {
-            self.etcd.pod.take_if(|(uid, index)| {
-                let (uid, node) = (uid.to_string(), NAMES[*index].to_owned());
-                !view.keeps(&RestoredPod::Readable { uid, node }, &BTreeSet::new())
-                    && self.control != Some(Control::KeepsRestoredPods)
-            });
+            self.prune();
             self.leader.apply(FenceCommand::Pruned { id });
+        }
+    }
+
+    fn prune(&mut self) {
+        let Some((uid, index)) = self.etcd.pod else {
+            return;
+        };
+        let pod = RestoredPod::Readable {
+            uid: uid.to_string(),
+            node: NAMES[index].to_owned(),
+        };
+        let stored = StoredPods {
+            pods: [("db-0".to_owned(), pod)].into(),
+            uids: [uid.to_string()].into(),
+            ..StoredPods::default()
+        };
+        let (deleted, held) = self.leader.view().prune(&stored);
+        self.holds += u64::from(!held.nodes.is_empty());
+        self.leader.apply(super::note(&held));
+        if !deleted.is_empty() && self.control != Some(Control::KeepsRestoredPods) {
+            let machine = &self.machines[index];
+            self.has_deleted_unmoved |= machine.has_reported
+                && machine.on_disk == Some(uid)
+                && !self.leader.state.holds_node(NAMES[index]);
+            self.etcd.pod = None;
         }
     }
 
@@ -415,11 +492,12 @@ impl World {
             .count()
     }
 
-    /// Returns the second at which the Pod ran twice.
-    fn run(&mut self) -> Option<u64> {
+    /// Returns the first violation, and its second.
+    fn run(&mut self) -> Option<(Violation, u64)> {
         for second in 1..FAULTY_S + CALM_S {
             let now_ms = second * 1_000;
             self.leader.now_ms = now_ms;
+            self.cut_power_or_recover();
             for index in 0..NAMES.len() {
                 if second < FAULTY_S {
                     self.inject(index);
@@ -430,12 +508,15 @@ impl World {
                 }
                 self.run_machine(index);
                 if self.writers() > 1 {
-                    return Some(second);
+                    return Some((Violation::RunsTwice, second));
                 }
                 self.run_leader(index);
             }
             self.run_statefulset();
             self.settle_restore();
+            if self.has_deleted_unmoved {
+                return Some((Violation::DeletedUnmoved, second));
+            }
             let due: Vec<_> = self
                 .tasks
                 .extract_if(.., |(due_ms, ..)| *due_ms <= now_ms)
@@ -451,13 +532,13 @@ impl World {
 }
 
 #[test]
-fn two_copies_of_a_pod_never_run_and_every_node_returns() {
+fn a_pod_never_runs_twice_an_unmoved_one_is_kept_and_every_node_returns() {
     let seeds = if std::env::var_os("KHACTL_ALL").is_some() {
         2_000
     } else {
         100
     };
-    let mut deletions = 0;
+    let (mut deletions, mut holds) = (0, 0);
     for seed in 0..seeds {
         let mut world = World::new(seed, None);
         assert_eq!(world.run(), None, "seed {seed}");
@@ -466,24 +547,37 @@ fn two_copies_of_a_pod_never_run_and_every_node_returns() {
             fencing.restore.is_none() && NAMES.iter().all(|name| fencing.confirmed(name).is_none());
         assert!(is_calm && world.writers() == 1, "seed {seed}: {fencing:?}");
         deletions += world.deletions;
+        holds += world.holds;
     }
     assert!(deletions > 3 * seeds, "only {deletions} Pods were moved");
+    assert!(holds > seeds / 2, "only {holds} kubelets were held");
+}
+
+fn is_found(violation: Violation, control: Control) -> bool {
+    let mut found = (0..1_000).filter_map(|seed| World::new(seed, Some(control)).run());
+    found.any(|(kind, _)| kind == violation)
+}
+
+#[test]
+fn without_the_report_of_the_disk_an_unmoved_pod_is_deleted() {
+    assert!(is_found(Violation::DeletedUnmoved, Control::NoReportOfDisk));
 }
 
 #[test]
 fn without_any_one_defense_two_copies_run() {
     use Control::{
-        ControllerStaysOn, KeepsRestoredPods, NoBarrier, NoGate, NoMark, TrustsFailedCommand,
+        ControllerStaysOn, KeepsRestoredPods, NoBarrier, NoGate, NoHold, NoMark,
+        TrustsFailedCommand,
     };
     for control in [
         NoGate,
+        NoHold,
         NoMark,
         TrustsFailedCommand,
         NoBarrier,
         KeepsRestoredPods,
         ControllerStaysOn,
     ] {
-        let fails = |seed| World::new(seed, Some(control)).run().is_some();
-        assert!((0..1_000).any(fails), "{control:?}");
+        assert!(is_found(Violation::RunsTwice, control), "{control:?}");
     }
 }

@@ -1,13 +1,16 @@
 //! What a running cluster is restored from: a backup, or data that this host set aside earlier.
 
-use khactl_backup::Origin;
+use khactl_backup::{Cutoffs, Origin};
 use khactl_errors::codes;
 use khactl_model::spec::ValidSpec;
+use khactl_plan::maintenance::backup::loss_without_log;
 use khactl_proto::v1;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-use super::super::{CONTEXT, VERIFY, described, require_compatible, verify, warn_of_older_etcd};
+use super::super::{
+    CONTEXT, VERIFY, described, require_compatible, verify, warn_of_newer_data, warn_of_older_etcd,
+};
 use crate::backup::ProgressText;
 use crate::backup::etcd_data::replaced;
 use crate::backup::rebuild::Data;
@@ -25,6 +28,8 @@ pub(super) struct Input {
     /// A description for the operator, including the data's time.
     pub described: String,
     pub origin: Origin,
+    /// The note to store with the restore.
+    pub cutoffs: Option<Cutoffs>,
     /// The fingerprint of a backup's signer.
     pub signer: Option<String>,
 }
@@ -52,6 +57,7 @@ pub(super) async fn load(
     require_compatible(&verified, spec)?;
     warn_of_older_etcd(&verified, spec, progress).await;
     Ok(Input {
+        cutoffs: warn_of_newer_data(&verified, spec, Some(cluster), request, progress).await,
         encryption: verified.contents.encryption()?,
         described: described(&verified),
         origin: verified.origin,
@@ -83,6 +89,14 @@ async fn load_replaced(
     }
     let unchecked = "unlike a backup, replaced data has no checksum; if a repair set it aside, it is probably damaged";
     progress.warn(VERIFY, unchecked).await;
+    if let Some(fault) = &found.log_fault {
+        progress
+            .warn(
+                VERIFY,
+                &loss_without_log(found.data.snapshot_revision, fault),
+            )
+            .await;
+    }
     if !found.has_note {
         let text = "the data was set aside without its encryption keys: Secrets under a key that the cluster no longer has \
                     will be unreadable";
@@ -99,6 +113,7 @@ async fn load_replaced(
             timeline: 0,
             revision: found.data.snapshot_revision,
         },
+        cutoffs: None,
         signer: None,
         data: found.data,
         encryption: found.encryption,

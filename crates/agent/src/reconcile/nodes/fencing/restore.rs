@@ -5,7 +5,7 @@ use khactl_errors::codes;
 use khactl_kube::fencing::{Node, lease_version, pod_uids};
 use khactl_kube::{Api, ApiError};
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::{FenceCommand, UnsettledRestore};
+use khactl_model::state::{FenceCommand, Held, UnsettledRestore};
 use khactl_model::status::Problem;
 use khactl_plan::nodes::fencing::View;
 use khactl_plan::nodes::fencing::restore::{CatchUp, REPORT_WAIT_MS, Restored};
@@ -13,8 +13,10 @@ use khactl_plan::spec::encryption::storage_prefix;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{POLL_INTERVAL, client, problem, propose, publish, stored, with_view};
+use super::{POLL_INTERVAL, actor, client, problem, propose, publish, with_view};
+use crate::backup::stateful_pods;
 use crate::error::{AgentError, host_error};
+use crate::pki::notes;
 use crate::reconcile::workloads::drains::list_pods;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::etcd_client;
@@ -114,7 +116,7 @@ async fn try_prune(
     let voters = etcd_client::voters(&cluster.state(), cluster.record.host_id);
     let etcd = etcd_client::connect(&cluster.config, &voters, CONTEXT)?;
     let (etcd, position) = etcd.current_member().await.map_err(failed)?;
-    let mut stored = stored::read(&etcd, prefix).await.map_err(failed)?;
+    let stored = stateful_pods::read(&etcd, prefix).await.map_err(failed)?;
 
     let deadline_ms = time::boot_ms() + REPORT_WAIT_MS;
     let waits = |view: View<'_>| {
@@ -124,18 +126,25 @@ async fn try_prune(
         time::pause(POLL_INTERVAL).await;
     }
     cluster.barrier_once().await?;
-    let is_current = with_view(member, spec, |view| {
-        stored
-            .pods
-            .retain(|_, pod| !view.keeps(pod, &stored.unmarked));
-        view.state.nodes.fencing.restore == Some(restore) && !view.state.restore_stops_api()
+    let decided = with_view(member, spec, |view| {
+        let is_current =
+            view.state.nodes.fencing.restore == Some(restore) && !view.state.restore_stops_api();
+        is_current.then(|| view.prune(&stored))
     });
-    if !is_current {
+    let Some((pods, held)) = decided else {
         return Ok(false);
+    };
+    if held.nodes != Held::nodes(&cluster.state()) {
+        cluster
+            .propose_here(&actor(member), notes::entry(cluster, &held)?)
+            .await?;
     }
     // The components write these Leases when they start, so the late request of a deposed leader deletes nothing.
     let guard = format!("{prefix}leases/kube-system/");
-    let keys: Vec<String> = stored.pods.into_keys().collect();
+    let keys: Vec<String> = pods
+        .iter()
+        .map(|pod| format!("{prefix}pods/{pod}"))
+        .collect();
     for keys in keys.chunks(DELETIONS_AT_ONCE) {
         let deleted = etcd.delete_unless_written(keys, &guard, position.revision);
         if !deleted.await.map_err(failed)? {

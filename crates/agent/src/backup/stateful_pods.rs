@@ -3,7 +3,9 @@
 use khactl_host::HostError;
 use khactl_host::etcd::EtcdClient;
 use khactl_model::nodes::KEY_MARK;
-use khactl_plan::nodes::fencing::restore::{RestoredPod, set_of};
+use khactl_model::spec::ValidSpec;
+use khactl_plan::nodes::fencing::restore::{RestoredPod, StoredPods, set_of};
+use khactl_plan::spec::encryption::storage_prefix;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,19 +52,11 @@ struct PodSpec {
     node_name: String,
 }
 
-#[derive(Default)]
-pub(super) struct Stored {
-    /// By their keys in etcd.
-    pub(super) pods: BTreeMap<String, RestoredPod>,
-    /// The Nodes that are not seen to have khactl's annotation.
-    pub(super) unmarked: BTreeSet<String>,
-}
-
-pub(super) async fn read(etcd: &EtcdClient, prefix: &str) -> Result<Stored, HostError> {
+pub(crate) async fn read(etcd: &EtcdClient, prefix: &str) -> Result<StoredPods, HostError> {
     let text = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
     let [sets_at, pods_at, nodes_at] =
         ["statefulsets", "pods", "minions"].map(|resource| format!("{prefix}{resource}/"));
-    let (mut sets, mut stored) = (BTreeSet::new(), Stored::default());
+    let (mut sets, mut stored) = (BTreeSet::new(), StoredPods::default());
     etcd.scan(sets_at.as_bytes(), |key, _| {
         sets.insert(text(key));
     })
@@ -72,10 +66,13 @@ pub(super) async fn read(etcd: &EtcdClient, prefix: &str) -> Result<Stored, Host
     }
     etcd.scan(pods_at.as_bytes(), |key, value| {
         let name = text(key);
-        if set_of(&name).is_some_and(|set| sets.contains(set))
+        let Some(set) = set_of(&name) else { return };
+        let metadata = decode(value).and_then(|pod| pod.metadata);
+        stored.uids.extend(metadata.map(|metadata| metadata.uid));
+        if sets.contains(set)
             && let Some(pod) = stateful_pod(value)
         {
-            stored.pods.insert(format!("{pods_at}{name}"), pod);
+            stored.pods.insert(name, pod);
         }
     })
     .await?;
@@ -87,6 +84,14 @@ pub(super) async fn read(etcd: &EtcdClient, prefix: &str) -> Result<Stored, Host
     })
     .await?;
     Ok(stored)
+}
+
+/// [`read`] for the operator's warnings; empty if khactl runs no nodes.
+pub(super) async fn of_spec(etcd: &EtcdClient, spec: &ValidSpec) -> Result<StoredPods, HostError> {
+    match storage_prefix(spec).filter(|_| spec.nodes.is_some()) {
+        Some(prefix) => read(etcd, &prefix).await,
+        None => Ok(StoredPods::default()),
+    }
 }
 
 fn decode(value: &[u8]) -> Option<Object> {

@@ -1,0 +1,136 @@
+//! Looks for backups that are newer than the data of a restore or a recovery, before that changes anything. It only lists names.
+
+mod places;
+
+use khactl_backup::{Cutoff, Cutoffs, End, Record};
+use khactl_model::spec::ValidSpec;
+use std::path::Path;
+
+use super::lineage;
+use super::source::Verified;
+use crate::state::cluster::Cluster;
+use crate::time;
+use places::Places;
+
+/// A serving cluster uploads a segment every three seconds, so its targets always differ by a few seconds.
+const CURRENT_MS: i64 = 10_000;
+/// A target of a serving cluster that is this far behind has missed backups.
+const STALE_MS: i64 = 120_000;
+
+/// The restore for which to search.
+pub(crate) struct Restore<'a> {
+    pub verified: &'a Verified,
+    /// The path or URL that it was read from.
+    pub source: &'a str,
+    /// The spec of the restored cluster.
+    pub spec: &'a ValidSpec,
+    pub running: Option<&'a Cluster>,
+    /// The operator has named a time, a revision or a history.
+    pub has_point: bool,
+    /// The backup's signer was checked, or the operator has confirmed the restore.
+    pub is_trusted: bool,
+}
+
+/// Returns the warnings, and the note for the restored cluster if newer data can turn up later.
+pub(crate) async fn than_backup(restore: &Restore<'_>) -> (Vec<String>, Option<Cutoffs>) {
+    let (verified, source) = (restore.verified, restore.source);
+    let (full, contents) = (&verified.manifest.description, &verified.contents);
+    let ((ancestry, is_serving), cutoffs): (_, Cutoffs) = match restore.running {
+        Some(cluster) => (lineage::known(cluster).await, cluster.state().note()),
+        None => (
+            (lineage::past_of(verified).ancestry(), false),
+            contents.state.note(),
+        ),
+    };
+    let sequence = Record::parse_all(&full.lineage)
+        .first()
+        .map_or(0, |own| own.branch.sequence);
+    let source_end = verified
+        .history
+        .end()
+        .join(End::at(sequence, full.revision));
+    let source_newest = verified.history.newest();
+    let is_file = source_newest.is_none();
+    let is_explicit = restore.has_point || is_file;
+    let lag_ms = source_newest.map_or(i64::MAX, |newest| verified.listed_at_ms - newest.at_ms);
+
+    let mut places = Places::new(&full.cluster_id);
+    if !is_explicit {
+        places.skip(source);
+    }
+    if let Some(cluster) = restore.running {
+        places.add_own(cluster, restore.spec);
+    }
+    for spec in contents.state.readable_spec().iter().chain([restore.spec]) {
+        places.add_of_backup(contents, spec, restore.is_trusted);
+    }
+    if is_file {
+        places.add_around(Path::new(source)).await;
+    }
+    let (mut listed, mut warnings) = places.list().await;
+    if !is_explicit {
+        listed.push((source.to_owned(), verified.history.clone()));
+    }
+
+    let (mut decided, mut has_newer) = (source_end, false);
+    for (place, catalog) in listed {
+        let is_own = restore.running.is_some() && !ancestry.is_empty();
+        let catalog = if is_own {
+            catalog.own(&ancestry)
+        } else {
+            catalog
+        };
+        let newer = catalog.beyond(source_end).newest();
+        if let Some(newest) = newer.filter(|_| !is_serving || lag_ms > CURRENT_MS) {
+            has_newer = true;
+            warnings.push(format!("{place} has newer data, up to {newest}, which this restore leaves out. To get it, restore from there instead"));
+        }
+        let passed_over = catalog.passed_over(&ancestry, &cutoffs).newest();
+        if let Some(newest) =
+            passed_over.filter(|newest| newest.revision != verified.origin.revision)
+        {
+            warnings.push(format!(
+                "{place} has newer data than an earlier restore used, up to {newest}. To get it, restore from there with `--history {}`",
+                newest.id
+            ));
+        }
+        // An operator who asks for the latest state has not chosen to leave anything out.
+        if is_explicit {
+            decided = decided.join(catalog.end());
+        }
+    }
+    // A serving cluster takes backups until the restore stops it, and the operator confirms that those changes are undone.
+    let is_settled = is_serving && (is_explicit || (!has_newer && lag_ms < STALE_MS));
+    let cutoff = Cutoff {
+        origin: verified.origin,
+        decided,
+        at_ms: time::wall_ms(),
+    };
+    (warnings, (!is_settled).then(|| cutoffs.with(cutoff)))
+}
+
+/// The warnings for a recovery from this host, whose data ends at `revision`.
+pub(crate) async fn than_survivor(
+    cluster: &Cluster,
+    spec: &ValidSpec,
+    revision: i64,
+) -> Vec<String> {
+    let mut places = Places::new(&cluster.record.cluster_id);
+    places.add_own(cluster, spec);
+    let (listed, mut warnings) = places.list().await;
+    let ancestry = lineage::stored(cluster, &cluster.state())
+        .unwrap_or_default()
+        .ancestry();
+    let sequence = ancestry.records.last().map_or(0, |own| own.branch.sequence);
+    for (place, catalog) in listed {
+        let newer = catalog.own(&ancestry).beyond(End::at(sequence, revision));
+        warnings.extend(newer.newest().map(|newest| {
+            format!(
+                "this host's data ends at revision {revision}, and {place} has newer data, up to {newest}. To get it, restore from \
+                 there with `--history {}` after the recovery",
+                newest.id
+            )
+        }));
+    }
+    warnings
+}

@@ -1,0 +1,42 @@
+//! What a recovery will discard. The operator reads it before anything changes.
+
+use khactl_model::spec::ValidSpec;
+use khactl_plan::maintenance::backup::loss_without_log;
+use khactl_plan::nodes::fencing::restore::is_pruned;
+
+use crate::backup::etcd_data::recovery::Preview;
+use crate::backup::newer;
+use crate::operation::pod_forecast;
+use crate::state::cluster::Cluster;
+
+pub(super) async fn of_data(cluster: &Cluster, spec: &ValidSpec, preview: &Preview) -> Vec<String> {
+    let (state, fault) = (cluster.state(), preview.log_fault.as_ref());
+    let mut lines = Vec::from_iter(fault.map(|fault| loss_without_log(preview.revision, fault)));
+    lines.extend(newer::than_survivor(cluster, spec, preview.revision).await);
+    if is_pruned(spec, state.feature_level) {
+        let known =
+            pod_forecast::as_sole_member(&cluster.config, &state, &cluster.record.host_name).await;
+        lines.extend(pod_forecast::warnings(spec, &state, &preview.pods, known).await);
+    }
+    lines
+}
+
+/// A recovery removes the other members without a drain or a fence.
+pub(super) fn of_members(cluster: &Cluster) -> Option<String> {
+    let state = cluster.state();
+    let spec = state.readable_spec()?;
+    let runs_pods = |name: &&str| {
+        *name != cluster.record.host_name
+            && khactl_plan::nodes::has_kubelet(&spec, &state, name)
+            && state.nodes.fencing.confirmed(name).is_none()
+    };
+    let members = state.hosts.keys().map(String::as_str);
+    let others: Vec<&str> = members.filter(runs_pods).collect();
+    (!others.is_empty()).then(|| {
+        format!(
+            "Kubernetes will replace the Pods of {}, so stateful Pods may run twice unless those hosts are powered off. One that returns \
+             keeps its etcd data and persistent volumes, but erases its images and ephemeral volumes",
+            others.join(", ")
+        )
+    })
+}
