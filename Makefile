@@ -14,7 +14,7 @@ ROLLOUT := (binary(e2e) and test(/^rollout::/))
 UPGRADE := (binary(e2e) and test(/^upgrade::/))
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or test(/(^|::)long_/))
 # `make test-all` runs test-long in these groups, so that an interrupted run loses less.
-DATA := test(/^(backup|histories|lineage|rehearsal|repair|restore|restore_in_place)::/)
+DATA := test(/^(backup|histories|last_copy|lineage|rehearsal|repair|restore|restore_in_place)::/)
 GROUP_unit := not binary(e2e)
 GROUP_data := binary(e2e) and $(DATA)
 GROUP_lifecycle := binary(e2e) and test(/^lifecycle::/)

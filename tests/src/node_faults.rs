@@ -104,10 +104,12 @@ impl Cluster {
     fn inflict(&self, node: &str, fault: NodeFault, pod: &WebPod<'_>) -> Result<()> {
         let disk = self.node_disk(node);
         match fault {
-            NodeFault::DamagedDatabase => self.while_off(node, || {
-                let mut bytes = fs::read(disk.join(DATABASE))?;
-                bytes[DATABASE_HEADER..].fill(0);
-                Ok(fs::write(disk.join(DATABASE), bytes)?)
+            NodeFault::DamagedDatabase => self.keeping_own_image(node, || {
+                self.while_off(node, || {
+                    let mut bytes = fs::read(disk.join(DATABASE))?;
+                    bytes[DATABASE_HEADER..].fill(0);
+                    Ok(fs::write(disk.join(DATABASE), bytes)?)
+                })
             }),
             NodeFault::DeletedRuntimeDirectory => self.while_off(node, || {
                 Ok(fs::remove_dir_all(disk.join("khactl-node/containerd"))?)
@@ -173,6 +175,31 @@ impl Cluster {
                 self.impair_until_named(node, Fault::Mtu(1400), "mtu", pod)
             }
         }
+    }
+
+    /// Fails unless an image that was imported by hand is whole again after `damage`.
+    fn keeping_own_image(&self, node: &str, damage: impl FnOnce() -> Result<()>) -> Result<()> {
+        let image = "localhost/by-hand:1";
+        // An archive in the format of `docker save`, with a layer that no other image has.
+        self.sh(node, &format!(
+            r#"cd "$(mktemp -d -p /run)"; cat /proc/sys/kernel/random/uuid >id; tar -cf layer.tar id
+            printf '{{"os": "linux", "architecture": "%s", "rootfs": {{"type": "layers", "diff_ids": ["sha256:%s"]}}}}' \
+              "$(dpkg --print-architecture)" "$(sha256sum layer.tar | cut -c-64)" >config.json
+            echo '[{{"Config": "config.json", "RepoTags": ["{image}"], "Layers": ["layer.tar"]}}]' >manifest.json
+            tar -c *.json layer.tar | {CTR} images import --no-unpack -; rm -r "$PWD""#
+        ));
+        let succeeds = |script: &str| {
+            try_until(SOON, || {
+                self.run(node, "sh", &["-c", script]).is_ok().then_some(())
+            })
+        };
+        succeeds(&format!("grep {image} {NODE_DATA_DIR}/images.json"))
+            .context("khanode has not seen the image")?;
+        damage()?;
+        succeeds(&format!(
+            "{CTR} images export - {image} >/dev/null && {CTR} images rm {image}"
+        ))
+        .context("the image that was imported by hand is lost")
     }
 
     fn while_off(&self, node: &str, damage: impl FnOnce() -> Result<()>) -> Result<()> {

@@ -23,6 +23,8 @@ pub enum Version {
     V0_2,
     /// The release of feature level 2.
     V0_3,
+    /// The release of feature level 3.
+    V0_4,
     /// The one under test.
     Current,
 }
@@ -34,6 +36,7 @@ impl Version {
             Self::V0_1 => "0.1.0",
             Self::V0_2 => "0.2.0",
             Self::V0_3 => "0.3.0",
+            Self::V0_4 => "0.4.0",
             Self::Current => env!("CARGO_PKG_VERSION"),
         }
     }
@@ -44,6 +47,7 @@ impl Version {
             Self::V0_1 => released_binaries("7028f28"),
             Self::V0_2 => released_binaries("f91fb41"),
             Self::V0_3 => released_binaries("99def9a3"),
+            Self::V0_4 => released_binaries("899dbb2a"),
             Self::Current => binaries_dir(),
         }
     }

@@ -14,6 +14,7 @@ mod firewalld;
 mod histories;
 mod impaired;
 mod lab;
+mod last_copy;
 mod leave;
 mod lifecycle;
 mod lineage;

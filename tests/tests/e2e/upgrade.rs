@@ -156,6 +156,11 @@ fn the_vip_never_has_two_holders_beside_0_3() {
     the_vip_moves_between_versions("e2emixedvip3", Version::V0_3);
 }
 
+#[test]
+fn the_vip_never_has_two_holders_beside_0_4() {
+    the_vip_moves_between_versions("e2emixedvip4", Version::V0_4);
+}
+
 fn the_vip_moves_between_versions(name: &str, released: Version) {
     let mixed = MixedCluster::boot(name, HOSTS, released);
     let cluster = &mixed.cluster;

@@ -30,6 +30,7 @@ use tonic::transport::{Channel, Endpoint};
 const V0_1: &str = "7028f28";
 const V0_2: &str = "f91fb41";
 const V0_3: &str = "99def9a3";
+const V0_4: &str = "899dbb2a";
 
 /// The stored host is the only member.
 struct NoPeers;
@@ -128,7 +129,8 @@ async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) {
     let (level, specs) = match commit {
         V0_1 => (0, 3),
         V0_2 => (1, 2),
-        _ => (2, 1),
+        V0_3 => (2, 1),
+        _ => (3, 1),
     };
     assert_eq!((state.feature_level, state.specs.len()), (level, specs));
     for stored in &state.specs {
@@ -235,7 +237,16 @@ async fn a_target_from_a_rotation_restores_each_secret_with_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_target_without_a_lineage_restores_each_time_across_its_key_changes() {
-    let fixture = unpack(V0_3);
+    assert_restores_each_time(V0_3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_with_a_lineage_restores_each_time_across_its_key_changes() {
+    assert_restores_each_time(V0_4).await;
+}
+
+async fn assert_restores_each_time(commit: &str) {
+    let fixture = unpack(commit);
     let at = |path: &str| fixture.path().join(path);
     let keys = Keys::parse(&fs::read_to_string(at("backup.key")).unwrap()).unwrap();
     let target = Directory::new(at("target"));
@@ -262,6 +273,11 @@ async fn a_target_without_a_lineage_restores_each_time_across_its_key_changes() 
         let newest = changes.find(|change| change.key.starts_with(b"/registry/secrets/default/"));
         assert!(newest.unwrap().key.ends_with(secret.as_bytes()), "{secret}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_at_level_3_replays_to_the_same_state() {
+    assert_replays(V0_4, "log", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

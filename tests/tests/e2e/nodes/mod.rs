@@ -4,6 +4,7 @@ mod access;
 mod admin_kubectl;
 mod components;
 mod configuration;
+mod disasters;
 mod fencing;
 mod first_pod;
 mod host_port;
