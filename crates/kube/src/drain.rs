@@ -1,13 +1,11 @@
 //! Cordons Nodes and evicts their Pods. Every call can be repeated.
 
-use std::collections::BTreeMap;
-
 use http::Method;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::api::escape;
+use crate::metadata::Metadata;
 use crate::node::{Condition, unix_seconds};
 use crate::{Api, ApiError};
 
@@ -30,42 +28,19 @@ struct Object {
     status: Status,
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Metadata {
-    name: String,
-    namespace: String,
-    uid: String,
-    resource_version: String,
-    annotations: BTreeMap<String, String>,
-    owner_references: Vec<Value>,
-    finalizers: Vec<String>,
-    creation_timestamp: Option<Time>,
-    /// The end of the grace period.
-    deletion_timestamp: Option<Time>,
-    /// Above 0 from a graceful deletion until the kubelet has completed it.
-    deletion_grace_period_seconds: i64,
-}
-
-impl Metadata {
-    fn full_name(&self) -> String {
-        format!("{}/{}", self.namespace, self.name)
-    }
-
-    /// Describes a Pod that is still Terminating after its grace period.
-    fn overdue(&self, now_s: i64) -> Option<String> {
-        let due_s = unix_seconds(Some(self.deletion_timestamp.as_ref()?));
-        let finalizer = self.finalizers.first();
-        (now_s - due_s >= CLEANUP_S).then(|| {
-            format!(
-                "the Pod {} is still Terminating after its grace period{}",
-                self.full_name(),
-                finalizer.map_or_else(String::new, |name| format!(
-                    ", and has the finalizer {name}"
-                ))
-            )
-        })
-    }
+/// Describes a Pod that is still Terminating after its grace period.
+fn describe_overdue(pod: &Metadata, now_s: i64) -> Option<String> {
+    let due_s = unix_seconds(Some(pod.deletion_timestamp.as_ref()?));
+    let finalizer = pod.finalizers.first();
+    (now_s - due_s >= CLEANUP_S).then(|| {
+        format!(
+            "the Pod {} is still Terminating after its grace period{}",
+            pod.full_name(),
+            finalizer.map_or_else(String::new, |name| format!(
+                ", and has the finalizer {name}"
+            ))
+        )
+    })
 }
 
 #[derive(Default, Deserialize)]
@@ -93,15 +68,8 @@ impl Object {
         let metadata = &self.metadata;
         // An evicted Pod gets its final phase before the kubelet has unmounted its volumes and deleted it.
         let has_ended = matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
-            && metadata.deletion_grace_period_seconds == 0;
-        let stays = has_ended
-            || metadata
-                .annotations
-                .contains_key("kubernetes.io/config.mirror")
-            || metadata
-                .owner_references
-                .iter()
-                .any(|owner| owner["kind"] == "DaemonSet");
+            && metadata.deletion_grace_period_seconds.unwrap_or(0) == 0;
+        let stays = has_ended || metadata.is_mirror_pod() || metadata.is_owned_by("DaemonSet");
         !stays
             && unix_seconds(metadata.creation_timestamp.as_ref())
                 <= cordoned_s.saturating_add(CORDON_DELAY_S)
@@ -148,7 +116,7 @@ pub async fn drain(api: &Api, name: &str, since_s: i64, now_s: i64) -> Result<Re
     let ready = node.condition("Ready", "True").is_some();
     let mut all_overdue = true;
     for pod in to_leave(api, name, cordoned_s).await? {
-        let overdue = pod.overdue(now_s);
+        let overdue = describe_overdue(&pod, now_s);
         all_overdue &= overdue.is_some();
         if pod.deletion_timestamp.is_none() {
             let refusal = evict(api, &pod).await?;
@@ -209,11 +177,7 @@ async fn set_cordon(api: &Api, node: &Object, since_s: Option<i64>) -> Result<()
 /// Returns why the eviction is refused, if it is.
 async fn evict(api: &Api, pod: &Metadata) -> Result<Option<String>, ApiError> {
     let (namespace, name) = (&pod.namespace, &pod.name);
-    let path = format!(
-        "/api/v1/namespaces/{}/pods/{}/eviction",
-        escape(namespace),
-        escape(name)
-    );
+    let path = format!("{}/eviction", pod.pod_path());
     // Without `apiVersion`, each release of Kubernetes assumes the one that it serves.
     let eviction = json!({"metadata": {"namespace": namespace, "name": name}, "deleteOptions": {"preconditions": {"uid": pod.uid}}});
     let Err(error) = api.write(Method::POST, &path, &eviction).await else {
@@ -261,6 +225,8 @@ async fn is_unplaceable_dns(api: &Api, pod: &Metadata, now_s: i64) -> Result<boo
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
     use crate::fake;
 

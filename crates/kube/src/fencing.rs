@@ -1,7 +1,7 @@
 //! Marks and taints the Node of a fenced host, and deletes its Pods. Every write has a precondition, so one that arrives late
 //! changes nothing newer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use http::Method;
 use khactl_model::nodes::FENCE_MARK;
@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::api::escape;
+use crate::metadata::Metadata;
 use crate::{Api, ApiError};
 
 /// It makes the controller manager detach volumes without waiting for the kubelet.
@@ -24,19 +25,6 @@ struct Object {
     metadata: Metadata,
     spec: Spec,
     status: Status,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Metadata {
-    name: String,
-    namespace: String,
-    uid: String,
-    resource_version: String,
-    annotations: BTreeMap<String, String>,
-    owner_references: Vec<Value>,
-    deletion_timestamp: Option<String>,
-    deletion_grace_period_seconds: Option<i64>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -113,12 +101,11 @@ pub struct Pod(Object);
 impl Pod {
     /// `NAMESPACE/NAME`
     pub fn name(&self) -> String {
-        format!("{}/{}", self.0.metadata.namespace, self.0.metadata.name)
+        self.0.metadata.full_name()
     }
 
     pub fn is_owned_by(&self, kind: &str) -> bool {
-        let mut owners = self.0.metadata.owner_references.iter();
-        owners.any(|owner| text(owner, "kind") == kind)
+        self.0.metadata.is_owned_by(kind)
     }
 
     pub fn has_ended(&self) -> bool {
@@ -132,9 +119,7 @@ impl Pod {
                 && (text(toleration, "operator") == "Exists"
                     || text(toleration, "value") == TAINT_VALUE)
         };
-        let annotations = &self.0.metadata.annotations;
-        annotations.contains_key("kubernetes.io/config.mirror")
-            || self.0.spec.tolerations.iter().any(tolerates)
+        self.0.metadata.is_mirror_pod() || self.0.spec.tolerations.iter().any(tolerates)
     }
 
     /// Only a finalizer keeps it, and no kubelet starts it.
@@ -150,17 +135,7 @@ impl Pod {
     /// Marks the Pod as failed, which its controller may be waiting for, and deletes it without a grace period. A later Pod of the
     /// same name is left alone.
     pub async fn delete(&self, api: &Api) -> Result<(), ApiError> {
-        let Metadata {
-            name,
-            namespace,
-            uid,
-            ..
-        } = &self.0.metadata;
-        let path = format!(
-            "/api/v1/namespaces/{}/pods/{}",
-            escape(namespace),
-            escape(name)
-        );
+        let (path, uid) = (self.0.metadata.pod_path(), &self.0.metadata.uid);
         if !self.has_ended() {
             let status = json!({"phase": "Failed", "reason": "NodeFenced", "message": "The Pod's node is powered off."});
             let changes = json!({"metadata": {"uid": uid}, "status": status});

@@ -15,6 +15,7 @@ pub mod health;
 pub mod load_balancer;
 pub mod managed_node;
 pub mod manifest;
+mod metadata;
 pub mod mirror;
 pub mod node;
 pub mod pod_readiness;

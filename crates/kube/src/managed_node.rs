@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use http::Method;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use khactl_model::nodes::NodeObject;
 use khactl_model::spec::split_taint;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::api::escape;
+use crate::metadata::Metadata;
 use crate::node::{Address, Condition, SECOND_ADDRESS, address_label, unix_seconds};
 use crate::{Api, ApiError};
 
@@ -25,17 +25,6 @@ pub struct ManagedNode {
     metadata: Metadata,
     spec: Spec,
     status: Status,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Metadata {
-    name: String,
-    uid: String,
-    resource_version: String,
-    creation_timestamp: Option<Time>,
-    labels: BTreeMap<String, String>,
-    annotations: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

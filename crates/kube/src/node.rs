@@ -1,11 +1,11 @@
 //! The few fields of a Node that khactl reads.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
 
+use crate::metadata::Metadata;
 use crate::{Api, ApiError};
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -14,13 +14,6 @@ pub struct Node {
     metadata: Metadata,
     spec: Spec,
     status: Status,
-}
-
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-struct Metadata {
-    name: String,
-    labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

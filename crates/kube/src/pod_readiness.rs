@@ -3,12 +3,13 @@
 //! Nothing here writes `True`, because the node may have rebooted: only its kubelet knows. The Node is left alone, because a change of
 //! its `Ready` condition withdraws no endpoint, and keeps Kubernetes from marking the Pods itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::api::escape;
+use crate::metadata::Metadata;
 use crate::{Api, ApiError};
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -18,16 +19,6 @@ const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 pub struct Pod {
     metadata: Metadata,
     status: Status,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Metadata {
-    name: String,
-    namespace: String,
-    uid: String,
-    resource_version: String,
-    labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -89,8 +80,7 @@ impl Pod {
 
     /// Fails with a conflict if the Pod has changed since it was read. `now` is in RFC 3339 format.
     pub async fn mark_unready(&self, api: &Api, now: &str) -> Result<(), ApiError> {
-        let (namespace, name) = (escape(self.namespace()), escape(&self.metadata.name));
-        let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/status");
+        let path = format!("{}/status", self.metadata.pod_path());
         api.merge(&path, &self.unready(now)).await
     }
 

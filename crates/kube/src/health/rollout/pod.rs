@@ -8,6 +8,7 @@ use serde::Deserialize;
 
 use super::{Fault, GRACE_S};
 use crate::health::known_reason;
+use crate::metadata::Metadata;
 use crate::node::{Condition, Node, unix_seconds};
 
 /// Fewer crashes are common while a container's dependencies start.
@@ -36,20 +37,6 @@ pub(super) struct Pod {
     metadata: Metadata,
     spec: Spec,
     status: Status,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Metadata {
-    name: String,
-    deletion_timestamp: Option<Time>,
-    owner_references: Vec<Owner>,
-}
-
-#[derive(Deserialize)]
-struct Owner {
-    kind: String,
-    name: String,
 }
 
 #[derive(Default, Deserialize)]
