@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::api::escape;
 use crate::metadata::Metadata;
-use crate::node::{Condition, unix_seconds};
+use crate::node::{Condition, node_path, pods_path, unix_seconds};
 use crate::{Api, ApiError};
 
 /// The annotation with the time at which khactl cordoned a Node. A label with the same key makes these Nodes cheap to list.
@@ -91,10 +91,6 @@ pub struct Remaining {
     pub kubelet_down: bool,
 }
 
-fn node_path(name: &str) -> String {
-    format!("/api/v1/nodes/{}", escape(name))
-}
-
 /// Cordons a Node, if there is one, and tries once to evict each of its Pods. The drain was requested at `since_s`.
 pub async fn drain(api: &Api, name: &str, since_s: i64, now_s: i64) -> Result<Remaining, ApiError> {
     let mut remaining = Remaining::default();
@@ -143,11 +139,7 @@ pub async fn pods_on(api: &Api, name: &str) -> Result<Vec<String>, ApiError> {
 }
 
 async fn to_leave(api: &Api, name: &str, cordoned_s: i64) -> Result<Vec<Metadata>, ApiError> {
-    let path = format!(
-        "/api/v1/pods?fieldSelector=spec.nodeName%3D{}",
-        escape(name)
-    );
-    let pods: Vec<Object> = api.list(&path).await?;
+    let pods: Vec<Object> = api.list(&pods_path(name)).await?;
     let leaving = pods.into_iter().filter(|pod| pod.must_leave(cordoned_s));
     Ok(leaving.map(|pod| pod.metadata).collect())
 }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::api::escape;
 use crate::metadata::Metadata;
+use crate::node::{node_path, pods_path};
 use crate::{Api, ApiError};
 
 /// It makes the controller manager detach volumes without waiting for the kubelet.
@@ -57,8 +58,7 @@ pub struct Node(Object);
 
 impl Node {
     pub async fn find(api: &Api, name: &str) -> Result<Option<Self>, ApiError> {
-        let path = format!("/api/v1/nodes/{}", escape(name));
-        Ok(api.find(&path).await?.map(Self))
+        Ok(api.find(&node_path(name)).await?.map(Self))
     }
 
     pub fn is_tainted(&self) -> bool {
@@ -90,8 +90,7 @@ impl Node {
             "metadata": {"resourceVersion": metadata.resource_version, "annotations": {FENCE_MARK: mark}},
             "spec": {"taints": taints},
         });
-        let path = format!("/api/v1/nodes/{}", escape(&metadata.name));
-        api.merge(&path, &changes).await
+        api.merge(&node_path(&metadata.name), &changes).await
     }
 }
 
@@ -162,21 +161,16 @@ pub struct Pods {
 impl Pods {
     /// A quorum read.
     pub async fn on(api: &Api, node: &str) -> Result<Self, ApiError> {
-        Ok(Self::of(api.list(&Self::path(node)).await?))
+        Ok(Self::of(api.list(&pods_path(node)).await?))
     }
 
     /// What this API server would tell a kubelet that starts now.
     pub async fn cached_on(api: &Api, node: &str) -> Result<Self, ApiError> {
-        let path = format!("{}&resourceVersion=0", Self::path(node));
+        let path = format!("{}&resourceVersion=0", pods_path(node));
         let mut list = api.get(&path).await?;
         let items: Option<Vec<Object>> = serde_json::from_value(list["items"].take())
             .map_err(|_| ApiError::Unreachable("the answer is no list of Pods".to_owned()))?;
         Ok(Self::of(items.unwrap_or_default()))
-    }
-
-    fn path(node: &str) -> String {
-        let node = escape(node);
-        format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}")
     }
 
     fn of(objects: Vec<Object>) -> Self {
@@ -202,7 +196,7 @@ impl Pods {
 
 /// The UIDs of all Pods of a node, from a quorum read.
 pub async fn pod_uids(api: &Api, node: &str) -> Result<BTreeSet<String>, ApiError> {
-    let pods: Vec<Object> = api.list(&Pods::path(node)).await?;
+    let pods: Vec<Object> = api.list(&pods_path(node)).await?;
     Ok(pods.into_iter().map(|pod| pod.metadata.uid).collect())
 }
 

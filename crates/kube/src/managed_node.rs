@@ -9,9 +9,8 @@ use khactl_model::spec::split_taint;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::api::escape;
 use crate::metadata::Metadata;
-use crate::node::{Address, Condition, SECOND_ADDRESS, address_label, unix_seconds};
+use crate::node::{SECOND_ADDRESS, Status, address_label, node_path, unix_seconds};
 use crate::{Api, ApiError};
 
 /// The pin of the node agent's key.
@@ -35,22 +34,6 @@ struct Spec {
     unschedulable: bool,
     #[serde(rename = "podCIDRs")]
     pod_cidrs: Vec<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Status {
-    node_info: NodeInfo,
-    addresses: Vec<Address>,
-    conditions: Vec<Condition>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct NodeInfo {
-    kubelet_version: String,
-    #[serde(rename = "bootID")]
-    boot_id: String,
 }
 
 /// The labels and taints that a Node should have.
@@ -82,10 +65,6 @@ fn taint_id(taint: &Value) -> String {
     format!("{}:{}", text(taint, "key"), text(taint, "effect"))
 }
 
-fn path(name: &str) -> String {
-    format!("/api/v1/nodes/{}", escape(name))
-}
-
 impl ManagedNode {
     /// Every Node, including those that khactl does not run.
     pub async fn list(api: &Api) -> Result<Vec<Self>, ApiError> {
@@ -93,7 +72,7 @@ impl ManagedNode {
     }
 
     pub async fn find(api: &Api, name: &str) -> Result<Option<Self>, ApiError> {
-        api.find(&path(name)).await
+        api.find(&node_path(name)).await
     }
 
     pub fn name(&self) -> &str {
@@ -154,7 +133,7 @@ impl ManagedNode {
         removable: &BTreeSet<String>,
     ) -> Result<(), ApiError> {
         match self.patch(key_pin, wanted, removable) {
-            Some(changes) => api.merge(&path(self.name()), &changes).await,
+            Some(changes) => api.merge(&node_path(self.name()), &changes).await,
             None => Ok(()),
         }
     }
@@ -217,7 +196,7 @@ impl ManagedNode {
         match addresses.find(|address| address.is_ipv4() != recorded.is_ipv4()) {
             Some(second) if !self.metadata.labels.contains_key(SECOND_ADDRESS) => {
                 let metadata = json!({"uid": self.metadata.uid, "labels": {SECOND_ADDRESS: address_label(second)}});
-                api.merge(&path(self.name()), &json!({"metadata": metadata}))
+                api.merge(&node_path(self.name()), &json!({"metadata": metadata}))
                     .await
             }
             _ => Ok(()),
@@ -227,7 +206,7 @@ impl ManagedNode {
     /// Deletes this object, and never a later one of the same name.
     pub async fn delete(&self, api: &Api) -> Result<(), ApiError> {
         let options = json!({"preconditions": {"uid": self.metadata.uid}});
-        api.write(Method::DELETE, &path(self.name()), &options)
+        api.write(Method::DELETE, &node_path(self.name()), &options)
             .await
     }
 }

@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
 
-use crate::metadata::Metadata;
+use crate::api::escape;
+use crate::metadata::{Metadata, nullable};
 use crate::{Api, ApiError};
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -33,16 +34,18 @@ pub(crate) struct Taint {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Status {
-    node_info: NodeInfo,
-    addresses: Vec<Address>,
-    conditions: Vec<Condition>,
+pub(crate) struct Status {
+    pub(crate) node_info: NodeInfo,
+    pub(crate) addresses: Vec<Address>,
+    pub(crate) conditions: Vec<Condition>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct NodeInfo {
-    kubelet_version: String,
+pub(crate) struct NodeInfo {
+    pub(crate) kubelet_version: String,
+    #[serde(rename = "bootID", deserialize_with = "nullable")]
+    pub(crate) boot_id: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -134,6 +137,15 @@ impl Node {
     fn ready(&self) -> Option<&str> {
         Some(&self.ready_condition()?.status)
     }
+}
+
+pub(crate) fn node_path(name: &str) -> String {
+    format!("/api/v1/nodes/{}", escape(name))
+}
+
+pub(crate) fn pods_path(node: &str) -> String {
+    let node = escape(node);
+    format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}")
 }
 
 /// Every Node.

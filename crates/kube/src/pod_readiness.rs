@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::api::escape;
 use crate::metadata::Metadata;
+use crate::node::pods_path;
 use crate::{Api, ApiError};
 
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -56,11 +57,7 @@ struct Conditions {
 impl Pod {
     /// The node's ready Pods. Terminating ones are included, because kube-proxy falls back to them.
     pub async fn ready_on(api: &Api, node: &str) -> Result<Vec<Self>, ApiError> {
-        let path = format!(
-            "/api/v1/pods?fieldSelector=spec.nodeName%3D{}",
-            escape(node)
-        );
-        let mut pods: Vec<Self> = api.list(&path).await?;
+        let mut pods: Vec<Self> = api.list(&pods_path(node)).await?;
         pods.retain(Self::is_ready);
         Ok(pods)
     }
