@@ -2,12 +2,12 @@
 //! needed.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType};
 
-use crate::message::{Message, received};
+use crate::message::{Message, Received, received};
 
 /// The kernel's dumps come in pieces of at most 32 KiB.
 const ANSWER_BYTES: usize = 32 * 1024;
@@ -25,23 +25,28 @@ pub struct Channel {
 impl Channel {
     /// Interfaces and what is attached to them.
     pub fn route() -> io::Result<Self> {
+        Self::route_events(0)
+    }
+
+    /// Also receives the notifications of these multicast groups (`RTMGRP_*`).
+    pub fn route_events(groups: u32) -> io::Result<Self> {
         // NETLINK_ROUTE is zero, which rustix writes as none.
-        Self::open(None)
+        Self::open(None, groups)
     }
 
     /// nftables and conntrack.
     pub fn netfilter() -> io::Result<Self> {
-        Self::open(Some(rustix::net::netlink::NETFILTER))
+        Self::open(Some(rustix::net::netlink::NETFILTER), 0)
     }
 
-    fn open(protocol: Option<Protocol>) -> io::Result<Self> {
+    fn open(protocol: Option<Protocol>, groups: u32) -> io::Result<Self> {
         let socket = rustix::net::socket_with(
             AddressFamily::NETLINK,
             SocketType::RAW,
             SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
             protocol,
         )?;
-        rustix::net::bind(&socket, &SocketAddrNetlink::new(0, 0))?;
+        rustix::net::bind(&socket, &SocketAddrNetlink::new(0, groups))?;
         Ok(Self {
             socket,
             buffer: vec![0; ANSWER_BYTES],
@@ -54,14 +59,13 @@ impl Channel {
         let mut answered = false;
         let mut result = Ok(());
         loop {
-            let length =
-                match rustix::net::recv(&self.socket, &mut self.buffer[..], RecvFlags::DONTWAIT) {
-                    Ok((length, _)) => length,
-                    Err(rustix::io::Errno::AGAIN) if answered => return result,
-                    Err(rustix::io::Errno::INTR) => continue,
-                    Err(errno) => return Err(errno.into()),
-                };
-            for message in received(&self.buffer[..length]) {
+            let messages = match self.receive() {
+                Ok(messages) => messages,
+                Err(rustix::io::Errno::AGAIN) if answered => return result,
+                Err(rustix::io::Errno::INTR) => continue,
+                Err(errno) => return Err(errno.into()),
+            };
+            for message in messages {
                 if message.kind == ERROR {
                     answered = true;
                     if result.is_ok() {
@@ -81,9 +85,7 @@ impl Channel {
     ) -> io::Result<()> {
         self.send(request)?;
         loop {
-            let (length, _) =
-                rustix::net::recv(&self.socket, &mut self.buffer[..], RecvFlags::DONTWAIT)?;
-            for message in received(&self.buffer[..length]) {
+            for message in self.receive()? {
                 match message.kind {
                     DONE => return Ok(()),
                     ERROR => return verdict(message.payload),
@@ -94,10 +96,23 @@ impl Channel {
         }
     }
 
+    /// The messages of the next datagram. Does not block.
+    pub fn receive(&mut self) -> rustix::io::Result<impl Iterator<Item = Received<'_>>> {
+        let (length, _) =
+            rustix::net::recv(&self.socket, &mut self.buffer[..], RecvFlags::DONTWAIT)?;
+        Ok(received(&self.buffer[..length]))
+    }
+
     fn send(&self, message: &Message) -> io::Result<()> {
         let kernel = SocketAddrNetlink::new(0, 0);
         rustix::net::sendto(&self.socket, message.bytes(), SendFlags::DONTWAIT, &kernel)?;
         Ok(())
+    }
+}
+
+impl AsFd for Channel {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
     }
 }
 

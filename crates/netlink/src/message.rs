@@ -1,4 +1,4 @@
-//! Encodes and parses netlink messages for the gate and the pod network, including those of tc and netfilter,
+//! Encodes and parses netlink messages for khavip and the pod network, including those of tc and netfilter,
 //! which no permitted crate supports. A built message can be sent repeatedly.
 
 /// `nlmsghdr`: length, type, flags, sequence number, port.
@@ -8,6 +8,7 @@ pub const REQUEST: u16 = 0x001;
 pub const ACK: u16 = 0x004;
 pub const DUMP: u16 = 0x300;
 pub const CREATE: u16 = 0x400;
+pub const REPLACE: u16 = 0x100;
 pub const EXCL: u16 = 0x200;
 /// An attribute that holds attributes (`NLA_F_NESTED`).
 pub const NESTED: u16 = 0x8000;
@@ -165,6 +166,7 @@ mod tests {
     #[test]
     fn truncated_input_yields_nothing() {
         assert_eq!(received(&[]).count(), 0);
+        assert_eq!(received(&[1, 2, 3]).count(), 0);
         assert_eq!(received(&[0; 64]).count(), 0);
         assert_eq!(received(&[0xff; 64]).count(), 0);
         assert_eq!(find(&[], 1), None);

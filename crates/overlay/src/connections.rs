@@ -15,13 +15,14 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use khactl_model::nodes::NetworkConfig;
 use khactl_model::spec::AddressPrefix;
+use khactl_netlink::route::octets;
 use khactl_netlink::segment::{bare_ack, checksum};
 use khactl_sys::clock::boottime;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::layout::BRIDGE;
-use crate::netlink::{Mac, Netlink, Table, octets};
+use crate::netlink::{Mac, Netlink, Table};
 use crate::{Network, tools};
 
 /// Linux answers one probe per connection in 500 ms, so this is a little more than half of that.

@@ -7,9 +7,10 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use khactl_model::spec::AddressPrefix;
+use khactl_netlink::route::Change;
 
 use crate::layout::{self, BRIDGE, VXLAN};
-use crate::netlink::{Change, Link, Mac, Netlink, Route, Table};
+use crate::netlink::{Link, Mac, Netlink, Route, Table};
 use crate::tools::context;
 use crate::{Network, pod_links};
 

@@ -7,28 +7,16 @@ use std::net::IpAddr;
 use khactl_model::nodes::VXLAN_PORT;
 use khactl_model::spec::AddressPrefix;
 use khactl_netlink::channel::Channel;
-use khactl_netlink::message::{ACK, CREATE, DUMP, EXCL, Message, find, find_text, find_u32};
+pub(crate) use khactl_netlink::frames::Mac;
+use khactl_netlink::message::{ACK, CREATE, EXCL, Message, find, find_text, find_u32};
+use khactl_netlink::route::{
+    AF_BRIDGE, Address, Change, IFF_LOOPBACK, IFF_NOARP, IFF_UP, IFLA_ADDRESS, IFLA_IFNAME,
+    IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MTU, NDA_DST, NDA_LLADDR, NUD_PERMANENT, RTA_DST,
+    RTA_GATEWAY, RTA_OIF, RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, address_request,
+    begin, family, find_address, find_mac, list, octets, word,
+};
 
-const NLM_F_REPLACE: u16 = 0x100;
-const AF_INET: u8 = 2;
-const AF_BRIDGE: u8 = 7;
-const AF_INET6: u8 = 10;
-
-// Each is followed by its `RTM_DEL` and its `RTM_GET`.
-const RTM_NEWLINK: u16 = 16;
-const RTM_NEWADDR: u16 = 20;
-const RTM_NEWROUTE: u16 = 24;
-const RTM_NEWNEIGH: u16 = 28;
-
-const IFF_UP: u32 = 1;
-const IFF_LOOPBACK: u32 = 8;
-const IFF_NOARP: u32 = 0x80;
-const IFLA_ADDRESS: u16 = 1;
-const IFLA_IFNAME: u16 = 3;
-const IFLA_MTU: u16 = 4;
 const IFLA_MASTER: u16 = 10;
-const IFLA_LINKINFO: u16 = 18;
-const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
 const IFLA_INFO_SLAVE_DATA: u16 = 5;
 const IFLA_BRPORT_MODE: u16 = 4;
@@ -39,31 +27,19 @@ const IFLA_VXLAN_PORT: u16 = 15;
 const IFLA_VXLAN_LOCAL6: u16 = 17;
 const IFLA_VXLAN_UDP_CSUM: u16 = 18;
 
-const IFA_ADDRESS: u16 = 1;
-const IFA_LOCAL: u16 = 2;
-const IFA_F_NODAD: u8 = 2;
-
-const RTA_DST: u16 = 1;
-const RTA_OIF: u16 = 4;
-const RTA_GATEWAY: u16 = 5;
 const RT_TABLE_MAIN: u8 = 254;
 const RTPROT_STATIC: u8 = 4;
 const RT_SCOPE_LINK: u8 = 253;
 const RTN_UNICAST: u8 = 1;
 const RTNH_F_ONLINK: u32 = 4;
 
-const NDA_DST: u16 = 1;
-const NDA_LLADDR: u16 = 2;
 const NDA_PORT: u16 = 6;
 const NDA_VNI: u16 = 7;
-const NUD_PERMANENT: u16 = 0x80;
 const NTF_USE: u8 = 1;
 const NTF_SELF: u8 = 2;
 
 /// The VXLAN network identifier: ASCII "kha".
 const VNI: u32 = 0x006b_6861;
-
-pub(crate) type Mac = [u8; 6];
 
 #[derive(Debug, Clone)]
 pub(crate) struct Link {
@@ -102,12 +78,6 @@ pub(crate) enum Table {
     Tunnels,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Change {
-    Set,
-    Delete,
-}
-
 pub(crate) struct Netlink(Channel);
 
 impl Netlink {
@@ -115,26 +85,8 @@ impl Netlink {
         Channel::route().map(Self)
     }
 
-    /// `parse` gets the fixed header of each reply, which is as long as `header`, and its attributes.
-    fn dump<T>(
-        &mut self,
-        kind: u16,
-        header: &[u8],
-        parse: impl Fn(&[u8], &[u8]) -> Option<T>,
-    ) -> io::Result<Vec<T>> {
-        let mut request = Message::default();
-        request.begin(kind + 2, DUMP, header);
-        let mut found = Vec::new();
-        self.0.dump(&request, kind, |reply| {
-            if let Some((fixed, attributes)) = reply.split_at_checked(header.len()) {
-                found.extend(parse(fixed, attributes));
-            }
-        })?;
-        Ok(found)
-    }
-
     pub(crate) fn links(&mut self) -> io::Result<Vec<Link>> {
-        self.dump(RTM_NEWLINK, &[0; 16], |header, attributes| {
+        list(&mut self.0, RTM_NEWLINK, &[0; 16], |header, attributes| {
             let source = find(attributes, IFLA_LINKINFO)
                 .filter(|info| find_text(info, IFLA_INFO_KIND) == Some("vxlan"))
                 .and_then(|info| find(info, IFLA_INFO_DATA))
@@ -150,7 +102,7 @@ impl Netlink {
             Some(Link {
                 index: word(header, 1)?,
                 name: find_text(attributes, IFLA_IFNAME)?.to_owned(),
-                mac: find(attributes, IFLA_ADDRESS).and_then(|bytes| bytes.try_into().ok()),
+                mac: find_mac(attributes, IFLA_ADDRESS),
                 mtu: find_u32(attributes, IFLA_MTU)?,
                 up: flags & (IFF_UP | IFF_NOARP) == IFF_UP,
                 attached: find(attributes, IFLA_MASTER).is_some(),
@@ -238,11 +190,10 @@ impl Netlink {
 
     /// The addresses of global scope, each with the index of its interface.
     pub(crate) fn addresses(&mut self) -> io::Result<Vec<(u32, AddressPrefix)>> {
-        self.dump(RTM_NEWADDR, &[0; 8], |header, attributes| {
-            let address = find_address(attributes, IFA_LOCAL)
-                .or_else(|| find_address(attributes, IFA_ADDRESS))?;
-            let (prefix, scope) = (header[1], header[3]);
-            (scope == 0).then_some((word(header, 1)?, AddressPrefix::new(address, prefix).ok()?))
+        list(&mut self.0, RTM_NEWADDR, &[0; 8], |header, attributes| {
+            let own = Address::parse(header, attributes)?;
+            let scope = header[3];
+            (scope == 0).then_some((own.index, AddressPrefix::new(own.address, own.prefix).ok()?))
         })
     }
 
@@ -252,19 +203,13 @@ impl Netlink {
         index: u32,
         address: AddressPrefix,
     ) -> io::Result<()> {
-        let header = [
-            [family(address.address()), address.prefix(), IFA_F_NODAD, 0],
-            index.to_ne_bytes(),
-        ];
-        let mut request = begin(RTM_NEWADDR, change, &header);
-        request.attribute(IFA_LOCAL, &octets(address.address()));
-        request.attribute(IFA_ADDRESS, &octets(address.address()));
+        let request = address_request(change, index, address.address(), address.prefix());
         self.0.execute(&request)
     }
 
     /// The routes of the main table that `keep` selects, except default routes.
     pub(crate) fn routes(&mut self, keep: impl Fn(&Route) -> bool) -> io::Result<BTreeSet<Route>> {
-        let found = self.dump(RTM_NEWROUTE, &[0; 12], |header, attributes| {
+        let found = list(&mut self.0, RTM_NEWROUTE, &[0; 12], |header, attributes| {
             let (prefix, table) = (header[1], header[4]);
             // The kernel also lists its path MTU exceptions, which have `RTM_F_CLONED`.
             let cached = word(header, 2)? & 0x200 != 0;
@@ -311,13 +256,18 @@ impl Netlink {
         if matches!(table, Table::Tunnels) {
             selector[0] = AF_BRIDGE;
         }
-        let found = self.dump(RTM_NEWNEIGH, &selector, |header, attributes| {
-            let address = find_address(attributes, NDA_DST)?;
-            let mac: Mac = find(attributes, NDA_LLADDR)?.try_into().ok()?;
-            let diverted = find(attributes, NDA_PORT).or_else(|| find(attributes, NDA_VNI));
-            (word(header, 1)? == index && mac[0] & 1 == 0 && diverted.is_none())
-                .then_some(Neighbor { address, mac })
-        })?;
+        let found = list(
+            &mut self.0,
+            RTM_NEWNEIGH,
+            &selector,
+            |header, attributes| {
+                let address = find_address(attributes, NDA_DST)?;
+                let mac = find_mac(attributes, NDA_LLADDR)?;
+                let diverted = find(attributes, NDA_PORT).or_else(|| find(attributes, NDA_VNI));
+                (word(header, 1)? == index && mac[0] & 1 == 0 && diverted.is_none())
+                    .then_some(Neighbor { address, mac })
+            },
+        )?;
         Ok(found.into_iter().collect())
     }
 
@@ -355,41 +305,4 @@ impl Netlink {
         request.attribute(NDA_DST, &octets(address));
         self.0.execute(&request)
     }
-}
-
-fn begin(kind: u16, change: Change, header: &[[u8; 4]]) -> Message {
-    let mut request = Message::default();
-    match change {
-        Change::Set => request.begin(kind, ACK | CREATE | NLM_F_REPLACE, header.as_flattened()),
-        Change::Delete => request.begin(kind + 1, ACK, header.as_flattened()),
-    }
-    request
-}
-
-fn word(header: &[u8], position: usize) -> Option<u32> {
-    header
-        .as_chunks::<4>()
-        .0
-        .get(position)
-        .copied()
-        .map(u32::from_ne_bytes)
-}
-
-pub(crate) fn family(address: IpAddr) -> u8 {
-    if address.is_ipv4() { AF_INET } else { AF_INET6 }
-}
-
-pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    }
-}
-
-pub(crate) fn find_address(attributes: &[u8], kind: u16) -> Option<IpAddr> {
-    let bytes = find(attributes, kind)?;
-    <[u8; 4]>::try_from(bytes)
-        .map(IpAddr::from)
-        .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-        .ok()
 }

@@ -5,8 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use khactl_netlink::channel::Channel;
 use khactl_netlink::message::{ACK, DUMP, Message, NESTED, find};
-
-use crate::netlink::{family, find_address};
+use khactl_netlink::route::{family, find_address};
 
 const IPCTNL_MSG_CT_NEW: u16 = 0x0100;
 const IPCTNL_MSG_CT_GET: u16 = 0x0101;

@@ -1,32 +1,30 @@
-//! A raw rtnetlink client for interfaces, addresses and neighbors. The kernel executes a request inside the send call, so the reply is
-//! ready when it returns and no polling is needed. Sending a prepared request does not allocate.
+//! khavip's netlink requests for interfaces, addresses and neighbors. Sending a prepared request does not allocate.
 
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 
-use rtnetlink::packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkHeader,
-    NetlinkMessage, NetlinkPayload,
-};
-use rtnetlink::packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
-};
-use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
-use rtnetlink::packet_route::neighbour::{
-    NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
-};
-use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
-use rustix::net::netlink::SocketAddrNetlink;
-use rustix::net::{RecvFlags, SendFlags, SocketFlags, SocketType};
-
+use khactl_netlink::channel::Channel;
 use khactl_netlink::frames::Mac;
+use khactl_netlink::message::{Message, Received, find, find_text};
+pub(crate) use khactl_netlink::route::Address;
+use khactl_netlink::route::{
+    ADDRESS_HEADER, AF_BRIDGE, Change, IFA_F_NODAD, IFF_LOOPBACK, IFF_LOWER_UP, IFF_UP,
+    IFLA_ADDRESS, IFLA_IFNAME, LINK_HEADER, NDA_DST, NDA_LLADDR, NUD_PERMANENT, RTM_NEWADDR,
+    RTM_NEWLINK, RTM_NEWNEIGH, address_request, begin, bytes_at, family, find_address, find_mac,
+    host_prefix, list, octets, word,
+};
+
+// `linux/rtnetlink.h`, `if_addr.h` and `neighbour.h`.
+const RTM_DELLINK: u16 = 17;
+const RTM_DELADDR: u16 = 21;
+const IFA_CACHEINFO: u16 = 6;
+const IFA_FLAGS: u16 = 8;
+const IFA_F_NOPREFIXROUTE: u32 = 0x200;
+const NDA_PROTOCOL: u16 = 12;
 
 /// Multicast groups for link, IPv4 address and IPv6 address events (`RTMGRP_*` of rtnetlink.h).
 const EVENT_GROUPS: u32 = 0x1 | 0x10 | 0x100;
-
-/// The kernel's dumps come in pieces of at most 32 KiB.
-const ANSWER_BYTES: usize = 32 * 1024;
 
 /// The `NDA_PROTOCOL` value that marks khavip's neighbor entries: ASCII "k", which no routing daemon uses.
 const MARK: u8 = 107;
@@ -37,14 +35,11 @@ pub(crate) const VALID_S: u32 = 2;
 
 /// A routing socket.
 #[derive(Debug)]
-pub(crate) struct Netlink {
-    socket: OwnedFd,
-    buffer: Vec<u8>,
-}
+pub(crate) struct Netlink(Channel);
 
 /// A request about one address, ready to be sent as often as needed.
 #[derive(Debug, Clone)]
-pub(crate) struct Request(Vec<u8>);
+pub(crate) struct Request(Message);
 
 /// One interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,19 +51,6 @@ pub(crate) struct Link {
     pub(crate) loopback: bool,
     /// Administratively up and with carrier.
     pub(crate) running: bool,
-}
-
-/// One address on an interface.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(
-    clippy::struct_field_names,
-    reason = "its address is what it is named after"
-)]
-pub(crate) struct Address {
-    pub(crate) index: u32,
-    /// The prefix length.
-    pub(crate) prefix: u8,
-    pub(crate) address: IpAddr,
 }
 
 /// One neighbour on an interface.
@@ -100,319 +82,132 @@ impl Request {
     /// address; without a prefix route, which a host's own address has already; without duplicate
     /// detection, which would cost a second or more on each takeover.
     pub(crate) fn add(index: u32, address: IpAddr, valid_s: u32) -> Self {
-        let mut message = address_message(index, address);
-        let mut lifetime = CacheInfo::default();
-        lifetime.ifa_valid = valid_s;
-        message
-            .attributes
-            .push(AddressAttribute::CacheInfo(lifetime));
-        message.attributes.push(AddressAttribute::Flags(
-            AddressFlags::Nodad | AddressFlags::Noprefixroute,
-        ));
-        message.header.flags = AddressHeaderFlags::Nodad;
-        Self::of(
-            RouteNetlinkMessage::NewAddress(message),
-            NLM_F_CREATE | NLM_F_REPLACE,
-        )
+        let mut message = address_request(Change::Set, index, address, host_prefix(address));
+        // The preferred lifetime, the valid lifetime and two timestamps.
+        let lifetimes = [0, valid_s, 0, 0].map(u32::to_ne_bytes);
+        message.attribute(IFA_CACHEINFO, lifetimes.as_flattened());
+        let flags = u32::from(IFA_F_NODAD) | IFA_F_NOPREFIXROUTE;
+        message.attribute(IFA_FLAGS, &flags.to_ne_bytes());
+        Self(message)
     }
 
     pub(crate) fn remove(index: u32, address: IpAddr) -> Self {
-        Self::of(
-            RouteNetlinkMessage::DelAddress(address_message(index, address)),
-            0,
-        )
+        let prefix = host_prefix(address);
+        Self(address_request(Change::Delete, index, address, prefix))
     }
 
     /// Removes an address that may have been added externally. The kernel requires the prefix length to match.
     pub(crate) fn remove_found(found: &Address) -> Self {
-        let mut message = address_message(found.index, found.address);
-        message.header.prefix_len = found.prefix;
-        Self::of(RouteNetlinkMessage::DelAddress(message), 0)
+        let message = address_request(Change::Delete, found.index, found.address, found.prefix);
+        Self(message)
     }
 
     /// Sets a permanent neighbor entry with khavip's `MARK`.
     pub(crate) fn set_neighbour(index: u32, address: IpAddr, mac: Mac) -> Self {
-        let mut message = neighbour_message(index, address);
-        message.header.state = NeighbourState::Permanent;
-        message.attributes.extend([
-            NeighbourAttribute::LinkLayerAddress(mac.to_vec()),
-            NeighbourAttribute::Protocol(MARK.into()),
-        ]);
-        Self::of(
-            RouteNetlinkMessage::NewNeighbour(message),
-            NLM_F_CREATE | NLM_F_REPLACE,
-        )
+        let mut message = neighbour_request(Change::Set, index, address, NUD_PERMANENT);
+        message.attribute(NDA_LLADDR, &mac);
+        message.attribute(NDA_PROTOCOL, &[MARK]);
+        Self(message)
     }
 
     /// Deletes the entry, so that the kernel resolves the neighbor again.
     pub(crate) fn remove_neighbour(index: u32, address: IpAddr) -> Self {
-        let message = neighbour_message(index, address);
-        Self::of(RouteNetlinkMessage::DelNeighbour(message), 0)
-    }
-
-    fn of(message: RouteNetlinkMessage, flags: u16) -> Self {
-        let mut header = NetlinkHeader::default();
-        header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
-        header.sequence_number = 1;
-        let mut message = NetlinkMessage::new(header, NetlinkPayload::from(message));
-        message.finalize();
-        let mut bytes = vec![0; message.buffer_len()];
-        message.serialize(&mut bytes);
-        Self(bytes)
+        Self(neighbour_request(Change::Delete, index, address, 0))
     }
 }
 
-fn address_message(index: u32, address: IpAddr) -> AddressMessage {
-    let mut message = AddressMessage::default();
-    (message.header.family, message.header.prefix_len) = match address {
-        IpAddr::V4(_) => (AddressFamily::Inet, 32),
-        IpAddr::V6(_) => (AddressFamily::Inet6, 128),
-    };
-    message.header.scope = AddressScope::Universe;
-    message.header.index = index;
-    message.attributes = vec![
-        AddressAttribute::Local(address),
-        AddressAttribute::Address(address),
+fn neighbour_request(change: Change, index: u32, address: IpAddr, state: u16) -> Message {
+    let state = state.to_ne_bytes();
+    let header = [
+        [family(address), 0, 0, 0],
+        index.to_ne_bytes(),
+        [state[0], state[1], 0, 0],
     ];
-    message
-}
-
-fn neighbour_message(index: u32, address: IpAddr) -> NeighbourMessage {
-    let mut message = NeighbourMessage::default();
-    let destination;
-    (message.header.family, destination) = match address {
-        IpAddr::V4(address) => (AddressFamily::Inet, NeighbourAddress::Inet(address)),
-        IpAddr::V6(address) => (AddressFamily::Inet6, NeighbourAddress::Inet6(address)),
-    };
-    message.header.ifindex = index;
-    message.attributes = vec![NeighbourAttribute::Destination(destination)];
+    let mut message = begin(RTM_NEWNEIGH, change, &header);
+    message.attribute(NDA_DST, &octets(address));
     message
 }
 
 impl Netlink {
     /// A socket for requests.
     pub(crate) fn open() -> io::Result<Self> {
-        Self::open_with(0)
+        Channel::route().map(Self)
     }
 
     /// A socket subscribed to link and address events.
     pub(crate) fn subscribe() -> io::Result<Self> {
-        Self::open_with(EVENT_GROUPS)
-    }
-
-    fn open_with(groups: u32) -> io::Result<Self> {
-        let socket = rustix::net::socket_with(
-            rustix::net::AddressFamily::NETLINK,
-            SocketType::RAW,
-            SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
-            // NETLINK_ROUTE is zero, which rustix writes as none.
-            None,
-        )?;
-        rustix::net::bind(&socket, &SocketAddrNetlink::new(0, groups))?;
-        Ok(Self {
-            socket,
-            buffer: vec![0; ANSWER_BYTES],
-        })
+        Channel::route_events(EVENT_GROUPS).map(Self)
     }
 
     pub(crate) fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket.as_fd()
+        self.0.as_fd()
     }
 
     /// Sends a prepared request and takes its answer. Does not allocate unless it fails.
     pub(crate) fn apply(&mut self, request: &Request) -> io::Result<()> {
-        let kernel = SocketAddrNetlink::new(0, 0);
-        rustix::net::sendto(&self.socket, &request.0, SendFlags::DONTWAIT, &kernel)?;
-        let (received, _) =
-            rustix::net::recv(&self.socket, &mut self.buffer[..], RecvFlags::DONTWAIT)?;
-        // nlmsghdr is 16 bytes and then, in an answer to a request with ACK, the negative errno.
-        let code = self
-            .buffer
-            .get(16..20.min(received))
-            .and_then(|bytes| bytes.try_into().ok())
-            .map(i32::from_ne_bytes);
-        match code {
-            Some(0) => Ok(()),
-            Some(errno) => Err(io::Error::from_raw_os_error(-errno)),
-            None => Err(io::ErrorKind::UnexpectedEof.into()),
-        }
+        self.0.execute(&request.0)
     }
 
     /// Every interface.
     pub(crate) fn links(&mut self) -> io::Result<Vec<Link>> {
-        let messages = self.dump(RouteNetlinkMessage::GetLink(LinkMessage::default()))?;
-        Ok(messages
-            .into_iter()
-            .filter_map(|message| match message {
-                RouteNetlinkMessage::NewLink(link) => Some(link_of(&link)),
-                _ => None,
-            })
-            .collect())
+        list(&mut self.0, RTM_NEWLINK, &[0; LINK_HEADER], link_of)
     }
 
     /// Every address of both families.
     pub(crate) fn addresses(&mut self) -> io::Result<Vec<Address>> {
-        let messages = self.dump(RouteNetlinkMessage::GetAddress(AddressMessage::default()))?;
-        Ok(messages
-            .into_iter()
-            .filter_map(|message| match message {
-                RouteNetlinkMessage::NewAddress(address) => address_of(&address),
-                _ => None,
-            })
-            .collect())
+        let header = [0; ADDRESS_HEADER];
+        list(&mut self.0, RTM_NEWADDR, &header, Address::parse)
     }
 
     /// Every neighbour of both families on every interface.
     pub(crate) fn neighbours(&mut self) -> io::Result<Vec<Neighbour>> {
-        let request = NeighbourMessage::default();
-        let messages = self.dump(RouteNetlinkMessage::GetNeighbour(request))?;
-        Ok(messages
-            .into_iter()
-            .filter_map(|message| match message {
-                RouteNetlinkMessage::NewNeighbour(entry) => neighbour_of(&entry),
-                _ => None,
+        list(&mut self.0, RTM_NEWNEIGH, &[0; 12], |header, attributes| {
+            Some(Neighbour {
+                index: word(header, 1)?,
+                address: find_address(attributes, NDA_DST)?,
+                mac: find_mac(attributes, NDA_LLADDR),
+                permanent: u16::from_ne_bytes(bytes_at(header, 8)?) == NUD_PERMANENT,
+                ours: matches!(find(attributes, NDA_PROTOCOL), Some(&[MARK])),
             })
-            .collect())
+        })
     }
 
     /// Drains pending events. `None` means that some were lost, and the caller must list everything again.
     pub(crate) fn events(&mut self) -> io::Result<Option<Vec<Event>>> {
         let mut events = Vec::new();
         loop {
-            let received =
-                match rustix::net::recv(&self.socket, &mut self.buffer[..], RecvFlags::DONTWAIT) {
-                    Ok((received, _)) => received,
-                    Err(rustix::io::Errno::AGAIN) => return Ok(Some(events)),
-                    Err(rustix::io::Errno::NOBUFS) => return Ok(None),
-                    Err(error) => return Err(error.into()),
-                };
-            for message in messages(&self.buffer[..received.min(ANSWER_BYTES)]) {
-                let NetlinkPayload::InnerMessage(message) = message.payload else {
-                    continue;
-                };
-                events.extend(match message {
-                    RouteNetlinkMessage::NewAddress(new) => address_of(&new).map(Event::Added),
-                    RouteNetlinkMessage::DelAddress(gone) => address_of(&gone).map(Event::Removed),
-                    // A bridge also sends DelLink when a port merely leaves it.
-                    RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link)
-                        if link.header.interface_family == AddressFamily::Bridge =>
-                    {
-                        None
-                    }
-                    RouteNetlinkMessage::NewLink(link) => Some(Event::Link(link_of(&link))),
-                    RouteNetlinkMessage::DelLink(link) => Some(Event::LinkGone(link.header.index)),
-                    _ => None,
-                });
-            }
-        }
-    }
-
-    fn dump(&mut self, request: RouteNetlinkMessage) -> io::Result<Vec<RouteNetlinkMessage>> {
-        let mut header = NetlinkHeader::default();
-        header.flags = NLM_F_REQUEST | NLM_F_DUMP;
-        let mut request = NetlinkMessage::new(header, NetlinkPayload::from(request));
-        request.finalize();
-        let mut bytes = vec![0; request.buffer_len()];
-        request.serialize(&mut bytes);
-        let kernel = SocketAddrNetlink::new(0, 0);
-        rustix::net::sendto(&self.socket, &bytes, SendFlags::DONTWAIT, &kernel)?;
-        let mut answers = Vec::new();
-        loop {
-            let (received, _) =
-                rustix::net::recv(&self.socket, &mut self.buffer[..], RecvFlags::DONTWAIT)?;
-            for message in messages(&self.buffer[..received.min(ANSWER_BYTES)]) {
-                match message.payload {
-                    NetlinkPayload::Done(_) => return Ok(answers),
-                    NetlinkPayload::Error(error) => return Err(error.to_io()),
-                    NetlinkPayload::InnerMessage(inner) => answers.push(inner),
-                    _ => {}
-                }
+            match self.0.receive() {
+                Ok(messages) => events.extend(messages.filter_map(event_of)),
+                Err(rustix::io::Errno::AGAIN) => return Ok(Some(events)),
+                Err(rustix::io::Errno::NOBUFS) => return Ok(None),
+                Err(error) => return Err(error.into()),
             }
         }
     }
 }
 
-/// The messages of one datagram; one that cannot be read is left out (a newer kernel's).
-fn messages(mut bytes: &[u8]) -> Vec<NetlinkMessage<RouteNetlinkMessage>> {
-    let mut found = Vec::new();
-    while let Some(length) = bytes
-        .get(..4)
-        .and_then(|length| length.try_into().ok())
-        .map(u32::from_ne_bytes)
-    {
-        let length = length as usize;
-        let Some(one) = bytes.get(..length).filter(|_| length >= 16) else {
-            break;
-        };
-        if let Ok(message) = NetlinkMessage::deserialize(one) {
-            found.push(message);
-        }
-        // Messages begin at multiples of four.
-        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or(&[]);
+fn event_of(Received { kind, payload }: Received<'_>) -> Option<Event> {
+    let address = || Address::parse(payload, payload.get(ADDRESS_HEADER..)?);
+    match kind {
+        RTM_NEWADDR => address().map(Event::Added),
+        RTM_DELADDR => address().map(Event::Removed),
+        // A bridge also sends `RTM_DELLINK` when a port merely leaves it.
+        RTM_NEWLINK | RTM_DELLINK if payload.first() == Some(&AF_BRIDGE) => None,
+        RTM_NEWLINK => link_of(payload, payload.get(LINK_HEADER..)?).map(Event::Link),
+        RTM_DELLINK => word(payload, 1).map(Event::LinkGone),
+        _ => None,
     }
-    found
 }
 
-fn address_of(message: &AddressMessage) -> Option<Address> {
-    let mut found = None;
-    for attribute in &message.attributes {
-        match attribute {
-            // On a point-to-point interface `Address` is the peer's, hence `Local` first.
-            AddressAttribute::Local(address) => found = Some(*address),
-            AddressAttribute::Address(address) => found = found.or(Some(*address)),
-            _ => {}
-        }
-    }
-    Some(Address {
-        index: message.header.index,
-        prefix: message.header.prefix_len,
-        address: found?,
+fn link_of(header: &[u8], attributes: &[u8]) -> Option<Link> {
+    let flags = word(header, 2)?;
+    Some(Link {
+        index: word(header, 1)?,
+        name: find_text(attributes, IFLA_IFNAME)?.to_owned(),
+        mac: find_mac(attributes, IFLA_ADDRESS),
+        loopback: flags & IFF_LOOPBACK != 0,
+        running: flags & IFF_UP != 0 && flags & IFF_LOWER_UP != 0,
     })
-}
-
-fn neighbour_of(message: &NeighbourMessage) -> Option<Neighbour> {
-    let (mut address, mut mac, mut ours) = (None, None, false);
-    for attribute in &message.attributes {
-        match attribute {
-            NeighbourAttribute::Destination(NeighbourAddress::Inet(found)) => {
-                address = Some(IpAddr::V4(*found));
-            }
-            NeighbourAttribute::Destination(NeighbourAddress::Inet6(found)) => {
-                address = Some(IpAddr::V6(*found));
-            }
-            NeighbourAttribute::LinkLayerAddress(bytes) => mac = bytes.as_slice().try_into().ok(),
-            NeighbourAttribute::Protocol(protocol) => ours = u8::from(*protocol) == MARK,
-            _ => {}
-        }
-    }
-    Some(Neighbour {
-        index: message.header.ifindex,
-        address: address?,
-        mac,
-        permanent: message.header.state == NeighbourState::Permanent,
-        ours,
-    })
-}
-
-fn link_of(message: &LinkMessage) -> Link {
-    let mut link = Link {
-        index: message.header.index,
-        name: String::new(),
-        mac: None,
-        loopback: message.header.flags.contains(LinkFlags::Loopback),
-        running: message
-            .header
-            .flags
-            .contains(LinkFlags::Up | LinkFlags::LowerUp),
-    };
-    for attribute in &message.attributes {
-        match attribute {
-            LinkAttribute::IfName(name) => link.name.clone_from(name),
-            LinkAttribute::Address(bytes) => link.mac = bytes.as_slice().try_into().ok(),
-            _ => {}
-        }
-    }
-    link
 }
 
 #[cfg(test)]
@@ -433,13 +228,5 @@ mod tests {
                 address: IpAddr::from([127, 0, 0, 1])
             }));
         }
-    }
-
-    #[test]
-    fn malformed_bytes_yield_no_messages() {
-        assert!(messages(&[]).is_empty());
-        assert!(messages(&[1, 2, 3]).is_empty());
-        assert!(messages(&[0; 64]).is_empty());
-        assert!(messages(&[0xff; 64]).is_empty());
     }
 }
