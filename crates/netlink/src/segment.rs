@@ -76,13 +76,11 @@ fn with_flags(from: SocketAddr, to: SocketAddr, sequence: u32, flags: u8) -> Seg
     segment
 }
 
-/// The Internet checksum of an even number of bytes.
+/// The Internet checksum (RFC 1071).
 pub fn checksum(bytes: &[u8]) -> [u8; 2] {
     let words = bytes
-        .as_chunks()
-        .0
-        .iter()
-        .map(|word| u16::from_be_bytes(*word));
+        .chunks(2)
+        .map(|pair| u16::from_be_bytes([pair[0], pair.get(1).copied().unwrap_or(0)]));
     let sum = words.fold(0_u16, |sum, word| {
         let (sum, carry) = sum.overflowing_add(word);
         sum + u16::from(carry)

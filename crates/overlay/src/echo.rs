@@ -4,8 +4,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 
-use khactl_netlink::segment::checksum;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto};
+use khactl_netlink::icmp;
+use rustix::net::SocketFlags;
 
 /// Bounds the work if the host sends other ICMP messages.
 const READS_MAX: usize = 256;
@@ -15,35 +15,14 @@ pub(crate) struct Echo {
     ipv4: bool,
 }
 
-pub(crate) fn socket(ipv4: bool) -> io::Result<OwnedFd> {
-    let (family, protocol) = if ipv4 {
-        (AddressFamily::INET, ipproto::ICMP)
-    } else {
-        (AddressFamily::INET6, ipproto::ICMPV6)
-    };
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    Ok(rustix::net::socket_with(
-        family,
-        SocketType::RAW,
-        flags,
-        Some(protocol),
-    )?)
-}
-
-pub(crate) fn request(ipv4: bool) -> [u8; 8] {
-    let mut request = [if ipv4 { 8 } else { 128 }, 0, 0, 0, b'k', b'h', 0, 0];
-    // The kernel computes the checksum of ICMPv6.
-    if ipv4 {
-        let sum = checksum(&request);
-        request[2..4].copy_from_slice(&sum);
-    }
-    request
+pub(crate) fn request(ipv4: bool) -> Vec<u8> {
+    icmp::request(ipv4, *b"kh", 0, 0)
 }
 
 impl Echo {
     pub(crate) fn open(host: IpAddr) -> io::Result<Self> {
         let ipv4 = host.is_ipv4();
-        let socket = socket(ipv4)?;
+        let socket = icmp::socket(ipv4, SocketFlags::NONBLOCK)?;
         // It now receives only from that host.
         rustix::net::connect(&socket, &SocketAddr::new(host, 0))?;
         Ok(Self { socket, ipv4 })
@@ -69,13 +48,7 @@ impl Echo {
             if rustix::io::read(&self.socket, &mut packet[..]).is_err() {
                 break;
             }
-            // Only an IPv4 packet comes with its header, whose length is in the first byte.
-            let (start, reply) = if self.ipv4 {
-                (usize::from(packet[0] & 0x0f) * 4, 0)
-            } else {
-                (0, 129)
-            };
-            if packet[start] == reply {
+            if icmp::reply(self.ipv4, &packet).is_some() {
                 return true;
             }
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use khactl_sys::capture::Instruction;
-use rustix::net::{RecvFlags, SendFlags, sockopt};
+use rustix::net::{RecvFlags, SendFlags, SocketFlags, sockopt};
 use tokio::net::TcpSocket;
 use tokio::time::{sleep, timeout};
 
@@ -74,7 +74,7 @@ impl Pings {
 }
 
 fn open(ipv4: bool) -> io::Result<OwnedFd> {
-    let socket = echo::socket(ipv4)?;
+    let socket = khactl_netlink::icmp::socket(ipv4, SocketFlags::NONBLOCK)?;
     let filter: &[Instruction] = if ipv4 { &IPV4_REPLIES } else { &IPV6_REPLIES };
     khactl_sys::packet::attach(&socket, filter)?;
     // With smaller buffers some hosts are probed by TCP instead.

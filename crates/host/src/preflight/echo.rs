@@ -2,16 +2,14 @@
 //! two seconds, or five on a path that drops large packets, and needs CAP_NET_RAW.
 
 use khactl_model::preflight::FullSize;
+use khactl_netlink::icmp;
 use khactl_sys::{clock, entropy};
 use rustix::io::Errno;
 use rustix::net::sockopt::{
     Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery, Timeout, ip_mtu, ipv6_mtu, set_ip_mtu_discover,
     set_ipv6_mtu_discover, set_socket_timeout,
 };
-use rustix::net::{
-    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, connect, ipproto, recv, send,
-    socket_with,
-};
+use rustix::net::{RecvFlags, SendFlags, SocketFlags, connect, recv, send};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -33,8 +31,6 @@ const SEARCH_REPLY_MARGIN: Duration = Duration::from_millis(15);
 const SMALL_BYTES: u32 = 84;
 /// The maximum IPv4 packet length. The loopback MTU is one byte larger.
 const PACKET_BYTES_MAX: u32 = 65_535;
-/// Type, code, checksum, identifier and sequence number.
-const ICMP_HEADER_BYTES: usize = 8;
 /// Enough of a reply to identify it.
 const HEAD_BYTES: usize = 128;
 
@@ -97,35 +93,27 @@ enum Reply {
 /// An ICMP socket connected to one host.
 struct Echo {
     socket: OwnedFd,
-    protocol: Protocol,
+    ipv4: bool,
     identifier: [u8; 2],
     number: u16,
     reply_timeout: Duration,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Protocol {
-    V4,
-    V6,
-}
-
 impl Echo {
     fn open(to: IpAddr) -> io::Result<Self> {
-        let (family, icmp, protocol) = match to {
-            IpAddr::V4(_) => (AddressFamily::INET, ipproto::ICMP, Protocol::V4),
-            IpAddr::V6(_) => (AddressFamily::INET6, ipproto::ICMPV6, Protocol::V6),
-        };
-        let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, Some(icmp))?;
+        let ipv4 = to.is_ipv4();
+        let socket = icmp::socket(ipv4, SocketFlags::empty())?;
         // Ignore the kernel's cached path MTU, since that is what is being measured.
-        match protocol {
-            Protocol::V4 => set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?,
-            Protocol::V6 => set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?,
+        if ipv4 {
+            set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?;
+        } else {
+            set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?;
         }
         // A connected socket receives only that host's packets, and errors for packets sent to it.
         connect(&socket, &SocketAddr::new(to, 0))?;
         Ok(Self {
             socket,
-            protocol,
+            ipv4,
             identifier: entropy::bytes()?,
             number: 0,
             reply_timeout: REPLY_TIMEOUT,
@@ -134,9 +122,10 @@ impl Echo {
 
     /// The kernel's current path MTU estimate, in bytes.
     fn mtu(&self) -> io::Result<u32> {
-        let mtu = match self.protocol {
-            Protocol::V4 => ip_mtu(&self.socket)?,
-            Protocol::V6 => ipv6_mtu(&self.socket)?,
+        let mtu = if self.ipv4 {
+            ip_mtu(&self.socket)?
+        } else {
+            ipv6_mtu(&self.socket)?
         };
         Ok(mtu.min(PACKET_BYTES_MAX))
     }
@@ -204,9 +193,8 @@ impl Echo {
 
     fn ping(&mut self, packet_bytes: u32) -> io::Result<Reply> {
         self.number = self.number.wrapping_add(1);
-        let build_request =
-            build_request(self.protocol, self.identifier, self.number, packet_bytes);
-        if let Err(error) = send(&self.socket, &build_request, SendFlags::empty()) {
+        let request = icmp::request(self.ipv4, self.identifier, self.number, packet_bytes);
+        if let Err(error) = send(&self.socket, &request, SendFlags::empty()) {
             return answer_of(error);
         }
         let deadline = clock::monotonic() + self.reply_timeout;
@@ -226,20 +214,9 @@ impl Echo {
     }
 
     fn is_answer(&self, packet: &[u8]) -> bool {
-        let (message, echo_reply) = match self.protocol {
-            // The first byte holds the header length in 32-bit words.
-            Protocol::V4 => {
-                let header = packet
-                    .first()
-                    .map_or(0, |first| usize::from(first & 0x0f) * 4);
-                (packet.get(header..).unwrap_or_default(), 0)
-            }
-            Protocol::V6 => (packet, 129),
-        };
+        let message = icmp::reply(self.ipv4, packet).unwrap_or_default();
         let number = self.number.to_be_bytes();
-        message.first() == Some(&echo_reply)
-            && message.get(4..6) == Some(&self.identifier[..])
-            && message.get(6..8) == Some(&number[..])
+        message.get(4..6) == Some(&self.identifier[..]) && message.get(6..8) == Some(&number[..])
     }
 }
 
@@ -260,66 +237,9 @@ fn answer_of(error: Errno) -> io::Result<Reply> {
     }
 }
 
-/// Builds an echo request for an IP packet of `packet_bytes` (RFC 792, RFC 4443).
-fn build_request(
-    protocol: Protocol,
-    identifier: [u8; 2],
-    number: u16,
-    packet_bytes: u32,
-) -> Vec<u8> {
-    let (ip_header_bytes, echo_request) = match protocol {
-        Protocol::V4 => (20, 8),
-        Protocol::V6 => (40, 128),
-    };
-    let bytes = usize::try_from(packet_bytes).unwrap_or(usize::MAX);
-    let length = bytes.saturating_sub(ip_header_bytes).max(ICMP_HEADER_BYTES);
-    let mut message = vec![0; length];
-    message[0] = echo_request;
-    message[4..6].copy_from_slice(&identifier);
-    message[6..8].copy_from_slice(&number.to_be_bytes());
-    // The kernel computes the ICMPv6 checksum, which covers the addresses.
-    if protocol == Protocol::V4 {
-        let sum = checksum(&message).to_be_bytes();
-        message[2..4].copy_from_slice(&sum);
-    }
-    message
-}
-
-/// The internet's checksum (RFC 1071).
-fn checksum(message: &[u8]) -> u16 {
-    let sum: u32 = message
-        .chunks(2)
-        .map(|pair| {
-            let low = pair.get(1).copied().unwrap_or(0);
-            u32::from(u16::from_be_bytes([pair[0], low]))
-        })
-        .sum();
-    let folded = (sum & 0xffff) + (sum >> 16);
-    let folded = (folded & 0xffff) + (folded >> 16);
-    !u16::try_from(folded).unwrap_or(u16::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_request_has_the_right_size_and_checksum() {
-        for (protocol, bytes, length) in [
-            (Protocol::V4, 1_500, 1_480),
-            (Protocol::V4, 1_501, 1_481),
-            (Protocol::V6, 1_500, 1_460),
-            (Protocol::V4, 0, ICMP_HEADER_BYTES),
-        ] {
-            let build_request = build_request(protocol, [0xab, 0xcd], 7, bytes);
-            assert_eq!(build_request.len(), length);
-            assert_eq!(build_request[4..8], [0xab, 0xcd, 0, 7]);
-            if protocol == Protocol::V4 {
-                // A message that includes its checksum sums to zero.
-                assert_eq!(checksum(&build_request), 0);
-            }
-        }
-    }
 
     #[test]
     fn the_search_finds_the_exact_limit_or_stops_at_a_size_that_passes() {
@@ -328,13 +248,5 @@ mod tests {
         }
         let interrupted = |size| (size < 1_000).then_some(true);
         assert_eq!(largest_passing(1_500, interrupted), 792);
-    }
-
-    #[test]
-    fn the_sum_is_that_of_the_rfc() {
-        // RFC 1071, 3: the sum of these is ddf2.
-        let bytes = [0x00, 0x01, 0xf2, 0x03, 0xf4, 0xf5, 0xf6, 0xf7];
-        assert_eq!(checksum(&bytes), !0xddf2);
-        assert_eq!(checksum(&[0xff]), !0xff00);
     }
 }
