@@ -1,9 +1,10 @@
 //! An address with the length of its network's prefix: a VIP as `10.77.0.100/24`, a network as `10.96.0.0/12`.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::str::FromStr;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// An address and a prefix length that fits its family.
@@ -30,9 +31,7 @@ pub struct NotAnAddressPrefix;
 impl AddressPrefix {
     /// An address in a network; refused if the prefix is longer than the address.
     pub fn new(address: IpAddr, prefix: u8) -> Result<Self, NotAnAddressPrefix> {
-        if prefix > width(address) {
-            return Err(NotAnAddressPrefix);
-        }
+        IpNet::new(address, prefix).map_err(|_| NotAnAddressPrefix)?;
         Ok(Self { address, prefix })
     }
 
@@ -48,24 +47,22 @@ impl AddressPrefix {
 
     /// The length of the host's part, in bits.
     pub fn host_bits(self) -> u8 {
-        width(self.address) - self.prefix
+        self.net().max_prefix_len() - self.prefix
     }
 
     /// The lowest address of the network.
     pub fn network(self) -> IpAddr {
-        from_bits(self.address, bits(self.address) & !self.host_mask())
+        self.net().network()
     }
 
     /// The highest address of the network; in IPv4 its broadcast address.
     pub fn last(self) -> IpAddr {
-        from_bits(self.address, bits(self.address) | self.host_mask())
+        self.net().broadcast()
     }
 
     /// Is `address` in this network?
     pub fn contains(self, address: IpAddr) -> bool {
-        address.is_ipv4() == self.address.is_ipv4()
-            && (bits(address) ^ bits(self.address)) & !self.host_mask() & full_mask(self.address)
-                == 0
+        self.net().contains(&address)
     }
 
     /// Do the two networks share an address? Two networks overlap only if one holds the other.
@@ -75,47 +72,15 @@ impl AddressPrefix {
 
     /// The `n`-th address of the network, from 0 for the network's own; `None` past its end.
     pub fn nth(self, n: u128) -> Option<IpAddr> {
-        (n <= self.host_mask()).then(|| from_bits(self.address, bits(self.network()) | n))
+        let address = match self.network() {
+            IpAddr::V4(v4) => IpAddr::V4(v4.to_bits().checked_add(u32::try_from(n).ok()?)?.into()),
+            IpAddr::V6(v6) => IpAddr::V6(v6.to_bits().checked_add(n)?.into()),
+        };
+        self.contains(address).then_some(address)
     }
 
-    fn host_mask(self) -> u128 {
-        match self.host_bits() {
-            128 => u128::MAX,
-            bits => (1_u128 << bits) - 1,
-        }
-    }
-}
-
-const fn width(address: IpAddr) -> u8 {
-    match address {
-        IpAddr::V4(_) => 32,
-        IpAddr::V6(_) => 128,
-    }
-}
-
-const fn full_mask(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(_) => u32::MAX as u128,
-        IpAddr::V6(_) => u128::MAX,
-    }
-}
-
-fn bits(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(v4) => u128::from(v4.to_bits()),
-        IpAddr::V6(v6) => v6.to_bits(),
-    }
-}
-
-/// The address of `family`'s family with these bits.
-fn from_bits(family: IpAddr, bits: u128) -> IpAddr {
-    match family {
-        #[expect(
-            clippy::cast_possible_truncation,
-            reason = "the bits of an IPv4 address, widened before"
-        )]
-        IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::from_bits(bits as u32)),
-        IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::from_bits(bits)),
+    fn net(self) -> IpNet {
+        IpNet::new(self.address, self.prefix).expect("`new` has checked the prefix length")
     }
 }
 
