@@ -13,6 +13,7 @@ pub(crate) mod create;
 pub(crate) mod drill;
 pub(crate) mod etcd_data;
 pub(crate) mod full;
+mod gaps;
 pub(crate) mod histories;
 pub(crate) mod lineage;
 mod monitor;
@@ -31,12 +32,16 @@ pub(crate) mod stateful_pods;
 pub(crate) mod targets;
 pub(crate) mod work;
 
+use khactl_backup::Keys;
 use khactl_errors::codes;
+use khactl_host::etcd::EtcdClient;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::ClusterState;
 use std::path::Path;
 
 use crate::error::AgentError;
+use crate::state::cluster::Cluster;
+use crate::state::etcd_client;
 
 /// Publishes the progress text of a long step. The waiting caller displays the latest value.
 pub(crate) type ProgressText = tokio::sync::watch::Sender<String>;
@@ -80,4 +85,22 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
         // The runtime is shutting down, and drops the caller next.
         Err(_) => std::future::pending().await,
     }
+}
+
+/// A client of the cluster's etcd, for sizes and positions. Data for a backup comes from [`create::trusted_etcd`].
+///
+/// # Errors
+/// This host has no certificate for it yet.
+pub(crate) fn cluster_etcd(context: &str, cluster: &Cluster) -> Result<EtcdClient, AgentError> {
+    let endpoints = etcd_client::voters(&cluster.state(), cluster.record.host_id);
+    etcd_client::connect(&cluster.config, &endpoints, context)
+}
+
+/// Adds the cluster's own identities. Those of former sealing keys open older backups.
+pub(crate) fn with_cluster_keys(cluster: &Cluster, keys: Keys) -> Keys {
+    cluster
+        .sealing()
+        .all()
+        .iter()
+        .fold(keys, Keys::with_cluster)
 }

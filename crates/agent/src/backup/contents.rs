@@ -26,6 +26,8 @@ use crate::preflight;
 use crate::state::cluster::Cluster;
 use crate::state::machine::{ClusterMachine, snapshot_of};
 
+/// The lineage, and the list of timelines by which 0.3.0 tells its own backups from those of a copy.
+pub(super) const LINEAGE_SECRETS: [&str; 2] = ["backup-lineage", "backup-timelines"];
 const STATE: &str = "state.json";
 const SEALING_KEY: &str = "sealing.key";
 const FILES: &str = "files.json";
@@ -210,7 +212,7 @@ impl Contents {
             .collect();
         let mut secrets = self.state.secrets.clone();
         secrets.retain(|name, _| {
-            !super::lineage::SECRETS.contains(&name.as_str())
+            !LINEAGE_SECRETS.contains(&name.as_str())
                 && !name.starts_with(khactl_model::state::NOTE_SECRET)
         });
         let keys = (

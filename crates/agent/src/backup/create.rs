@@ -1,8 +1,6 @@
 //! Takes a full backup. The snapshot goes from etcd through compression and encryption without touching a disk.
 
-use khactl_backup::{
-    Description, FullKind, Keys, Manifest, Recipients, Signer, timeline, write_archive,
-};
+use khactl_backup::{Description, FullKind, Manifest, Recipients, Signer, timeline, write_archive};
 use khactl_errors::codes;
 use khactl_host::bundle::{MANIFEST, Manifest as BundleManifest};
 use khactl_host::etcd::EtcdClient;
@@ -35,14 +33,6 @@ pub(crate) struct CreatedArchive<W> {
     /// See [`Contents::inputs`].
     pub inputs: String,
     pub warnings: Vec<String>,
-}
-
-/// A client of the cluster's etcd, for sizes and positions. Data for a backup comes from [`trusted_etcd`].
-///
-/// # Errors
-/// This host has no certificate for it yet.
-pub(crate) fn etcd(context: &str, cluster: &Cluster) -> Result<EtcdClient, AgentError> {
-    etcd_without(context, cluster, &BTreeSet::new())
 }
 
 /// The hosts whose etcd data must not be backed up, by this host's last comparison of the members' hashes.
@@ -109,15 +99,6 @@ pub(crate) fn recipients(keys: &[String]) -> Result<Recipients, AgentError> {
     Recipients::parse(keys).map_err(|error| backup_error(CONTEXT, &error))
 }
 
-/// Adds the cluster's own identities. Those of former sealing keys open older backups.
-pub(crate) fn with_cluster_keys(cluster: &Cluster, keys: Keys) -> Keys {
-    cluster
-        .sealing()
-        .all()
-        .iter()
-        .fold(keys, Keys::with_cluster)
-}
-
 /// The digest of the spec's bundle and its version of etcd; empty if this host lacks it.
 pub(crate) fn bundle_facts(spec: &ValidSpec) -> (String, String) {
     let directory = Path::new(spec.control_plane.bundle.as_deref().unwrap_or_default());
@@ -173,7 +154,7 @@ pub(crate) async fn take<W: Write + Send + 'static>(
         .await
         .map_err(etcd_failed)?;
     let mut snapshot = source.snapshot().await.map_err(etcd_failed)?;
-    let lineage = lineage::of_snapshot(&member.cluster, &contents.state, snapshot.before)?;
+    let lineage = lineage::of_snapshot(CONTEXT, &member.cluster, &contents.state, snapshot.before)?;
     let (bundle_digest, etcd) = bundle_facts(&spec);
     let description = Description {
         cluster_id: member.cluster.record.cluster_id.clone(),

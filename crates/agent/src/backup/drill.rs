@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::rebuild::EtcdTools;
 use super::source::{self, Selection, Source, Verified};
 use super::targets::{BackupTarget, open_targets};
-use super::{ProgressText, managed_spec};
+use super::{ProgressText, managed_spec, with_cluster_keys};
 use crate::error::AgentError;
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
@@ -132,7 +132,7 @@ async fn restore(
         ancestry: super::lineage::known(cluster).await.0,
         ancestry_complete: true,
         point: None,
-        keys: super::create::with_cluster_keys(cluster, Keys::default()),
+        keys: with_cluster_keys(cluster, Keys::default()),
         signer: Some(Signer::derive(cluster.sealing().bytes()).fingerprint()),
     };
     let source = Source::Target(target.backend.clone()?);

@@ -42,11 +42,6 @@ pub(crate) fn new_generation() -> u64 {
     time::wall_ms().unsigned_abs()
 }
 
-/// The temporary directory for an incomplete copy.
-pub(super) fn partial(config: &Config) -> PathBuf {
-    config.data("etcd/partial")
-}
-
 /// Adds what is in the directory `root` to a host's facts.
 pub(crate) fn observe(root: &Path, facts: &mut Facts) {
     let member = root.join(MEMBER);
@@ -113,7 +108,7 @@ pub(crate) async fn stage(
     made.map_err(|error| host_error(CONTEXT, &error))?;
     let (member, partial, staged) = (
         member.to_owned(),
-        partial(config),
+        work::partial(config),
         root.join(format!("{STAGED}{generation}")),
     );
     let moved = blocking(move || {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
+use super::cluster_etcd;
 use super::create::{self, CONTEXT};
 use super::lineage;
 use super::prune::{Newest, prune};
@@ -113,7 +114,7 @@ pub(super) async fn start<'a>(
     lineage::update(&member.cluster).await;
     let work = Arc::new(WorkDir::new(&member.cluster.config)?);
     // The archive shares a disk with etcd, and may not compress at all.
-    let size = create::etcd(CONTEXT, &member.cluster)?
+    let size = cluster_etcd(CONTEXT, &member.cluster)?
         .status()
         .await
         .map_or(0, |status| status.db_size);

@@ -14,22 +14,21 @@ use khactl_pki::SealingKey;
 use std::time::Duration;
 use tokio::time::timeout;
 
+use super::contents::LINEAGE_SECRETS;
 use super::source::Verified;
 use super::targets::BackupTarget;
-use super::{create, etcd_data};
+use super::{cluster_etcd, etcd_data, with_cluster_keys};
 use crate::error::AgentError;
 use crate::pki::issue;
 use crate::state::cluster::Cluster;
 use crate::time;
 
-/// The lineage, and the list of timelines by which 0.3.0 tells its own backups from those of a copy.
-pub(super) const SECRETS: [&str; 2] = ["backup-lineage", "backup-timelines"];
 const CONTEXT: &str = "record the backups' lineage";
 /// A rotation of all keys adds three timelines.
 const TIMELINES_MAX: usize = 256;
 const ETCD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The content of the [`SECRETS`].
+/// The content of the [`LINEAGE_SECRETS`].
 #[derive(Debug, Clone, Default)]
 pub(super) struct Past {
     pub lineage: Lineage,
@@ -39,7 +38,7 @@ pub(super) struct Past {
 impl Past {
     /// `None` if a secret cannot be unsealed, which must not look like a cluster without a past.
     fn stored(state: &ClusterState, sealing: &SealingKey) -> Option<Self> {
-        let [lineage, timelines] = SECRETS.map(|name| {
+        let [lineage, timelines] = LINEAGE_SECRETS.map(|name| {
             let exists = state.secrets.contains_key(name);
             exists
                 .then(|| issue::secret(state, sealing, name))
@@ -76,7 +75,10 @@ impl Past {
 
     fn encode(&self) -> [(&'static str, Vec<u8>); 2] {
         let timelines = serde_json::to_vec(&self.timelines).expect("it has only numbers");
-        [(SECRETS[0], self.lineage.encode()), (SECRETS[1], timelines)]
+        [
+            (LINEAGE_SECRETS[0], self.lineage.encode()),
+            (LINEAGE_SECRETS[1], timelines),
+        ]
     }
 }
 
@@ -130,6 +132,7 @@ pub(super) fn unsettled(context: &str) -> AgentError {
 /// # Errors
 /// The data was replaced in between, so the snapshot would be named after the former data.
 pub(super) fn of_snapshot(
+    context: &str,
     cluster: &Cluster,
     state: &ClusterState,
     position: Position,
@@ -138,14 +141,14 @@ pub(super) fn of_snapshot(
     let (before, after) = (lineage(state), lineage(&cluster.state()));
     let writer = |found: &Option<Lineage>| Some(found.as_ref()?.current()?.branch.writer);
     match &before {
-        Some(_) if writer(&before) != writer(&after) => Err(unsettled(create::CONTEXT)),
+        Some(_) if writer(&before) != writer(&after) => Err(unsettled(context)),
         before => Ok(before.iter().map(Lineage::repeated).collect()),
     }
 }
 
 async fn current(cluster: &Cluster) -> Option<Past> {
     let position = async {
-        let voters = create::etcd(CONTEXT, cluster).ok()?;
+        let voters = cluster_etcd(CONTEXT, cluster).ok()?;
         let (etcd, position) = voters.current_member().await.ok()?;
         is_own_etcd(cluster, &etcd).await.ok()?.then_some(position)
     };
@@ -254,7 +257,7 @@ pub(crate) async fn read_checked(
     ancestry: &Ancestry,
 ) -> Result<(Catalog, Checked), AgentError> {
     let (cluster_id, sealing) = (&cluster.record.cluster_id, cluster.sealing());
-    let keys = create::with_cluster_keys(cluster, Keys::default());
+    let keys = with_cluster_keys(cluster, Keys::default());
     let signers = sealing
         .all()
         .iter()

@@ -7,7 +7,7 @@ use std::fs::File;
 
 use super::targets::BackupTarget;
 use super::work::{WorkDir, require_space, usable_space};
-use super::{backup_error, blocking, create, io_error, lineage};
+use super::{backup_error, blocking, io_error, lineage, with_cluster_keys};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::cluster::Cluster;
@@ -104,7 +104,7 @@ async fn verify(
         .with(|backend| async move { backend.get(path, copy, &|_| ()).await })
         .await?;
     let input = File::open(copy).map_err(|error| io_error(CONTEXT, copy, &error))?;
-    let keys = create::with_cluster_keys(cluster, Keys::default());
+    let keys = with_cluster_keys(cluster, Keys::default());
     let read = blocking(move || read_archive(input, &keys, None, &mut std::io::sink(), u64::MAX));
     read.await.map(drop).map_err(|error| AgentError {
         cause: format!("the newest one, {path}, cannot be verified: {error}"),

@@ -2,11 +2,11 @@
 
 use futures::future::join_all;
 use khactl_backup::{Ancestry, Catalog, REFILL_REVISIONS_MAX};
-use khactl_model::event::{self, Event};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::timeout;
 
+use super::gaps::{gap_message, is_reported, report_gap};
 use super::spool::Spool;
 use super::targets::BackupTarget;
 use crate::state::member::Member;
@@ -93,27 +93,4 @@ impl Refill {
         };
         self.running.is_some()
     }
-}
-
-fn gap_message(target: &str, after: i64) -> String {
-    format!("the backups in target {target} have a gap after revision {after}")
-}
-
-fn is_reported(member: &Member, message: &str) -> bool {
-    let history = member.monitoring.events.borrow();
-    history.iter().any(|known| known.message == message)
-}
-
-/// Records an event, once for each gap.
-pub(super) fn report_gap(member: &Member, target: &str, after: i64, cause: &str) {
-    let message = gap_message(target, after);
-    if is_reported(member, &message) {
-        return;
-    }
-    tracing::warn!(cause, "{message}");
-    let host = &member.cluster.record.host_name;
-    member.monitoring.record(Event {
-        cause: cause.to_owned(),
-        ..Event::new(time::wall_ms(), host, event::BACKUP_GAP, message)
-    });
 }

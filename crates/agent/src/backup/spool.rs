@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::targets::BackupTarget;
 use super::work::{remove, require_space};
-use super::{blocking, create, io_error, lineage, resume};
+use super::{blocking, gaps, io_error, lineage, with_cluster_keys};
 use crate::config::{BACKUP_SPOOL, Config};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
@@ -126,7 +126,7 @@ impl Spool {
                     let target = queue.file_name().unwrap_or_default().to_string_lossy();
                     let cause =
                         "the target did not keep up, so its oldest waiting segments were dropped";
-                    resume::report_gap(member, &target, revision, cause);
+                    gaps::report_gap(member, &target, revision, cause);
                 }
             }
             self.bytes.store(longest + size, Ordering::Relaxed);
@@ -206,7 +206,7 @@ async fn publish_record(
     }
     let (file, keys) = (
         file.to_owned(),
-        create::with_cluster_keys(&member.cluster, Keys::default()),
+        with_cluster_keys(&member.cluster, Keys::default()),
     );
     let repeated = blocking(move || Segment::lineage(&fs::read(file).ok()?, &keys).ok()).await;
     lineage::publish(&member.cluster, target, &repeated.unwrap_or_default()).await?;

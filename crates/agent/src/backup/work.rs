@@ -23,10 +23,15 @@ static NEXT: AtomicU64 = AtomicU64::new(1);
 #[derive(Debug)]
 pub(crate) struct WorkDir(PathBuf);
 
+/// The temporary directory for an incomplete copy of etcd's data.
+pub(super) fn partial(config: &Config) -> PathBuf {
+    config.data("etcd/partial")
+}
+
 /// Removes what a crash has left.
 pub(crate) fn clear(config: &Config) {
     remove(&config.data(BACKUP_WORK));
-    remove(&super::etcd_data::partial(config));
+    remove(&partial(config));
 }
 
 /// The bytes that may still be written on the file system of that path.

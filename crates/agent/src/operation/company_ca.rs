@@ -13,7 +13,7 @@ use super::progress::Progress;
 use super::{ProgressSender, expired_ca, rotate};
 use crate::backup::blocking;
 use crate::error::AgentError;
-use crate::pki::company::{self, PENDING, Pending};
+use crate::pki::company::{self, LEVEL, PENDING, Pending};
 use crate::pki::issue;
 use crate::preflight;
 use crate::state::agent::Agent;
@@ -24,8 +24,6 @@ use crate::time::now_s;
 
 pub(crate) const REQUEST: &str = "create a signing request";
 pub(crate) const INSTALL: &str = "install the Kubernetes CA";
-/// Older agents would accept every client of the company's root.
-pub(super) const LEVEL: u32 = 2;
 
 /// Catches up with the log, and refuses a cluster that cannot have a company CA.
 async fn require_support(cluster: &Cluster, context: &str) -> Result<(), AgentError> {
@@ -237,24 +235,4 @@ pub(super) async fn for_init(
         progress.warn("check", &warning).await;
     }
     Ok(ca)
-}
-
-/// Deletes a pending key that a former host has had. Once the sealing key is rotated, nothing else would prevent its installation.
-pub(super) async fn discard_exposed_key(
-    cluster: &Cluster,
-    actor: &str,
-    progress: &Progress<'_>,
-) -> Result<(), AgentError> {
-    let state = cluster.state();
-    if state.secrets.contains_key(PENDING) && !state.outsiders_with_sealing_key().is_empty() {
-        let deleted = SealedSecret {
-            name: PENDING.to_owned(),
-            sealed: Vec::new(),
-            public_pem: String::new(),
-        };
-        cluster.propose(actor, Command::SetSecret(deleted)).await?;
-        let text = "the key of the pending signing request was deleted, because a former host has had it; run `khactl certs csr kubernetes` again";
-        progress.warn("check", text).await;
-    }
-    Ok(())
 }

@@ -30,6 +30,7 @@ use tokio::net::TcpStream;
 use super::follow::Follower;
 use super::init::{me, warn_about_vip};
 use super::progress::Progress;
+use super::seed::ETCD_PEER_PORT;
 use super::{applied, lock_membership, resumable};
 use crate::backup::etcd_data::{self, recovery};
 use crate::backup::{ProgressText, managed_spec};
@@ -53,7 +54,6 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Running khavip instances exchange messages about once a second.
 const LEASE_SILENCE_MS: u32 = 2_500;
-pub(super) const ETCD_PEER_PORT: u16 = 2380;
 /// The other hosts may have data that this one lacks, so the advice never deletes it.
 const STOP_OTHERS: &str = "shut the other hosts down and keep their disks, or copy /var/lib/khactl/etcd from each to a safe place and \
     then run `khactl reset --force` there";

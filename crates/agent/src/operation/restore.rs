@@ -24,7 +24,7 @@ use std::sync::Arc;
 use super::progress::Progress;
 use super::{ProgressSender, caught_up, init, lock_membership};
 use crate::backup::source::{self, Selection, Source, Verified};
-use crate::backup::{ProgressText, backup_error, io_error, newer, targets};
+use crate::backup::{ProgressText, backup_error, io_error, newer, targets, with_cluster_keys};
 use crate::error::AgentError;
 use crate::lifecycle::post_removal;
 use crate::state::agent::Agent;
@@ -132,7 +132,7 @@ async fn verify(
     };
     if let Some(cluster) = running {
         (wanted.ancestry, wanted.ancestry_complete) = crate::backup::lineage::known(cluster).await;
-        wanted.keys = crate::backup::create::with_cluster_keys(cluster, wanted.keys);
+        wanted.keys = with_cluster_keys(cluster, wanted.keys);
         wanted.signer.get_or_insert_with(|| {
             khactl_backup::Signer::derive(cluster.sealing().bytes()).fingerprint()
         });

@@ -13,9 +13,9 @@ use zeroize::Zeroizing;
 
 use super::follow::{Follower, propose_and_follow};
 use super::progress::Progress;
-use super::{ProgressSender, company_ca, expired_ca};
+use super::{ProgressSender, expired_ca};
 use crate::error::AgentError;
-use crate::pki::{issue, new_keys};
+use crate::pki::{company, issue, new_keys};
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
 use crate::state::features;
@@ -86,7 +86,7 @@ pub(crate) async fn run(
                 request.accept_interruption,
             )
             .await?;
-            company_ca::discard_exposed_key(&member.cluster, actor, &progress).await?;
+            discard_exposed_key(&member.cluster, actor, &progress).await?;
             record_request(&member.cluster, actor, &stages[first..]).await?;
         }
         for keys in &stages[first..] {
@@ -131,7 +131,7 @@ pub(crate) async fn run(
 fn keep_company_ca(state: &ClusterState, mut keys: Vec<Key>) -> Result<(), AgentError> {
     if !keys.contains(&Key::Kubernetes)
         || !state.has_intermediate_ca()
-        || state.feature_level < company_ca::LEVEL
+        || state.feature_level < company::LEVEL
     {
         return Ok(());
     }
@@ -421,6 +421,28 @@ pub(super) async fn check(
             cause,
             "run the command again with `--yes`",
         ));
+    }
+    Ok(())
+}
+
+/// Deletes a pending key that a former host has had. Once the sealing key is rotated, nothing else would prevent its installation.
+async fn discard_exposed_key(
+    cluster: &Cluster,
+    actor: &str,
+    progress: &Progress<'_>,
+) -> Result<(), AgentError> {
+    let state = cluster.state();
+    if state.secrets.contains_key(company::PENDING)
+        && !state.outsiders_with_sealing_key().is_empty()
+    {
+        let deleted = SealedSecret {
+            name: company::PENDING.to_owned(),
+            sealed: Vec::new(),
+            public_pem: String::new(),
+        };
+        cluster.propose(actor, Command::SetSecret(deleted)).await?;
+        let text = "the key of the pending signing request was deleted, because a former host has had it; run `khactl certs csr kubernetes` again";
+        progress.warn("check", text).await;
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use crate::state::agent::Agent;
 use crate::time::now_s;
 
 const CONTEXT: &str = "create the CAs of a new cluster";
+pub(super) const ETCD_PEER_PORT: u16 = 2380;
 const PREPARE: &str = "prepare";
 
 /// The identity and the keys.
@@ -221,10 +222,7 @@ impl Prepared {
             || agent.config.host_name.clone(),
             |member| member.cluster.record.host_name.clone(),
         );
-        let peer_url = format!(
-            "https://{}",
-            SocketAddr::new(address, super::recover::ETCD_PEER_PORT)
-        );
+        let peer_url = format!("https://{}", SocketAddr::new(address, ETCD_PEER_PORT));
         let note = crate::backup::ProgressText::default();
         let rebuilt = progress
             .during(

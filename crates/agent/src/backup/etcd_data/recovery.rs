@@ -14,7 +14,7 @@ use khactl_plan::nodes::fencing::restore::StoredPods;
 use std::path::{Path, PathBuf};
 
 use super::copy::{DATABASE, RunningCopy};
-use super::{CONTEXT, MEMBER, RECOVERY, copy_tree, partial, replace, size, stage};
+use super::{CONTEXT, MEMBER, RECOVERY, copy_tree, replace, size, stage};
 use crate::backup::rebuild::{EtcdTools, etcd_error};
 use crate::backup::work::{self, WorkDir, require_space, require_space_with_reserve};
 use crate::backup::{ProgressText, blocking, io_error, managed_spec, stateful_pods};
@@ -109,7 +109,7 @@ pub(crate) async fn recover(
             tracing::warn!(refused = %error, "etcd's revision cannot be bumped; it continues on a plain copy of its data");
             fact.not_bumped = Some(error.cause);
             let staged = stage_plain(agent, spec, &host, fact).await;
-            work::remove(&partial(&agent.config));
+            work::remove(&work::partial(&agent.config));
             staged?;
         }
     }
@@ -165,7 +165,7 @@ async fn stage_plain(
 ) -> Result<(), AgentError> {
     require_room_for_copy(agent, &agent.config.data("etcd"))?;
     let (copy, owner) = (
-        partial(&agent.config),
+        work::partial(&agent.config),
         work::owner_of(ComponentName::Etcd).await?,
     );
     let (from, to) = (original(agent), copy.clone());

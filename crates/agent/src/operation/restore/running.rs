@@ -22,7 +22,7 @@ use tokio::sync::MutexGuard;
 use super::{CONTEXT, VERIFY, point_text, signer_digits, unconfirmed};
 use crate::backup::etcd_data::{self, replaced};
 use crate::backup::source::other_cluster;
-use crate::backup::{contents, create, managed_spec};
+use crate::backup::{cluster_etcd, contents, create, managed_spec};
 use crate::error::AgentError;
 use crate::operation::follow::Follower;
 use crate::operation::progress::Progress;
@@ -326,7 +326,7 @@ async fn warn_of_newer_nodes(
     progress: &Progress<'_>,
 ) {
     let live = async {
-        create::etcd(CONTEXT, cluster)
+        cluster_etcd(CONTEXT, cluster)
             .ok()?
             .keys(&format!("{}minions/", storage_prefix(spec)?))
             .await

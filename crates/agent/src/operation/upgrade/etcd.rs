@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::CONTEXT;
 use crate::backup::etcd_data::trial;
-use crate::backup::{ProgressText, create};
+use crate::backup::{ProgressText, cluster_etcd};
 use crate::error::AgentError;
 use crate::operation::progress::Progress;
 use crate::state::agent::Agent;
@@ -90,7 +90,7 @@ async fn take_snapshots(
     from: &str,
     detail: &ProgressText,
 ) -> Result<(), String> {
-    let etcd = create::etcd(CONTEXT, cluster).map_err(|error| error.cause)?;
+    let etcd = cluster_etcd(CONTEXT, cluster).map_err(|error| error.cause)?;
     let goal = etcd_log::goal(&cluster.state(), from, &logs(cluster).await?)?;
     let (mut least, mut progress_ms) = (u64::MAX, 0);
     loop {
