@@ -22,6 +22,7 @@ mod recovery;
 mod refused;
 mod removal;
 mod repair;
+mod spec_yaml;
 mod token;
 mod upgrade;
 mod users;
@@ -33,7 +34,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::manifests::Manifests;
-use crate::spec::{ClusterSpec, ValidSpec};
+use crate::spec::ValidSpec;
 
 pub use crate::command::{SealedCa, SealedSecret};
 pub use arguments::{Arguments, HostArguments, RolledBack};
@@ -54,6 +55,7 @@ pub use operation::{ABORTED, Operation, OperationState, Step};
 pub use refused::Refused;
 pub use removal::{IRREVOCABLE, REMOVED_MAX, RemovedHost};
 pub use repair::{CAUSE, COMPACT, DEFRAGMENT, EVICT, OUTVOTED, PART, Part, SET_ASIDE};
+pub use spec_yaml::SpecYaml;
 pub use token::{TOKENS_MAX, Token, TokenFault};
 pub use upgrade::{Release, Stage, Upgrade, Upgrades, minor_of};
 pub use users::{User, UserRole};
@@ -129,7 +131,7 @@ pub struct SpecRevision {
     /// Counts from 1.
     pub revision: u64,
     /// The validated text.
-    pub yaml: String,
+    pub yaml: SpecYaml,
     /// Who applied it.
     pub actor: String,
     /// When, in milliseconds since the Unix epoch.
@@ -148,7 +150,7 @@ pub struct LeaseMembership {
 impl ClusterState {
     /// The active spec; `None` before the cluster is created.
     pub fn spec_yaml(&self) -> Option<&str> {
-        self.specs.last().map(|s| s.yaml.as_str())
+        self.specs.last().map(|s| &*s.yaml)
     }
 
     /// The newest spec that this agent can read. It is older than the active one if a newer agent wrote that.
@@ -161,14 +163,14 @@ impl ClusterState {
         let newest_first = self.specs.iter().rev();
         newest_first
             .filter(|spec| spec.revision <= revision)
-            .find_map(|spec| Some((spec.revision, ClusterSpec::parse_stored(&spec.yaml).ok()?)))
+            .find_map(|spec| Some((spec.revision, spec.yaml.parsed()?.clone())))
     }
 
     /// The hosts of `spec.endpoint` in the kept revisions, other than the active one. Certificates keep them, so that
     /// clients can move to the new endpoint one by one.
     pub fn former_endpoints(&self) -> std::collections::BTreeSet<String> {
         let mut hosts = self.specs.iter().rev().map(|revision| {
-            let spec = ClusterSpec::parse_stored(&revision.yaml).ok()?;
+            let spec = revision.yaml.parsed()?;
             Some(spec.endpoint.as_ref()?.host.clone())
         });
         let active = hosts.next().flatten();

@@ -284,7 +284,7 @@ mod tests {
     fn redactor() -> Redactor {
         let specs = [SPEC, "spec: {}"].map(|yaml| SpecRevision {
             revision: 1,
-            yaml: yaml.into(),
+            yaml: yaml.to_owned().into(),
             actor: String::new(),
             at_ms: 0,
         });

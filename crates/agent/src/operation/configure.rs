@@ -5,7 +5,7 @@ use khactl_host::bundle::DigestCache;
 use khactl_kube::managed_node::ManagedNode;
 use khactl_model::command::Command;
 use khactl_model::rehearsal::is_rehearsal;
-use khactl_model::spec::{BalanceMethod, ClusterSpec, SecuritySpec, ValidSpec};
+use khactl_model::spec::{BalanceMethod, SecuritySpec, ValidSpec};
 use khactl_model::state::ClusterState;
 use khactl_plan::nodes::{adds_builtin_network, pools::drain_note};
 use khactl_plan::spec::addresses::vip_notes;
@@ -45,7 +45,7 @@ pub(crate) async fn read(cluster: &Cluster) -> Result<v1::ReadConfigResponse, Ag
         .cloned()
         .map(|spec| v1::SpecRevision {
             revision: spec.revision,
-            yaml: spec.yaml,
+            yaml: spec.yaml.to_string(),
             actor: spec.actor,
             at_ms: spec.at_ms,
         })
@@ -257,7 +257,7 @@ fn active_spec(state: &ClusterState) -> Result<(u64, ValidSpec), AgentError> {
     state
         .specs
         .last()
-        .and_then(|spec| Some((spec.revision, ClusterSpec::parse_stored(&spec.yaml).ok()?)))
+        .and_then(|spec| Some((spec.revision, spec.yaml.parsed()?.clone())))
         .ok_or_else(|| {
             AgentError::new(
                 codes::SPEC_TOO_NEW,

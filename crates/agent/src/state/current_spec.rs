@@ -1,9 +1,9 @@
-//! Caches the parsed spec per revision, because every loop reads it on each pass.
+//! The spec that a loop works with. It stays the same `Arc` until the revision changes.
 //!
 //! An agent that cannot parse the active spec uses the newest revision that it can parse.
 
 use khactl_errors::codes;
-use khactl_model::spec::{ClusterSpec, ValidSpec};
+use khactl_model::spec::ValidSpec;
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
 use khactl_plan::with_arguments_of;
@@ -27,7 +27,7 @@ pub(crate) fn older_specs_in_use(state: &ClusterState) -> impl Iterator<Item = V
     let revisions = state.arguments.revisions();
     revisions
         .filter_map(|revision| state.specs.iter().find(|spec| spec.revision == revision))
-        .filter_map(|spec| ClusterSpec::parse_stored(&spec.yaml).ok())
+        .filter_map(|spec| spec.yaml.parsed().cloned())
 }
 
 /// Every spec whose arguments a host runs with or is about to: the active one and those of a rollout in progress.
@@ -110,15 +110,18 @@ mod tests {
     use khactl_model::state::{HostArguments, SpecRevision};
 
     fn state_with(revisions: &[&str]) -> ClusterState {
-        let specs = revisions.iter().zip(1..).map(|(extra, revision)| SpecRevision {
-            revision,
-            yaml: format!(
+        let specs = revisions.iter().zip(1..).map(|(extra, revision)| {
+            let yaml = format!(
                 "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  \
                  vip: {{addresses: [10.77.0.100/24]}}\n  \
                  controlPlane: {{kubernetesVersion: v1.34.3, bundle: /b, {extra}}}\n"
-            ),
-            actor: String::new(),
-            at_ms: 0,
+            );
+            SpecRevision {
+                revision,
+                yaml: yaml.into(),
+                actor: String::new(),
+                at_ms: 0,
+            }
         });
         ClusterState {
             specs: specs.collect(),

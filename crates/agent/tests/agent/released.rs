@@ -135,7 +135,7 @@ async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) {
     assert_eq!((state.feature_level, state.specs.len()), (level, specs));
     for stored in &state.specs {
         let written = ClusterSpec::parse_stored(&stored.yaml).unwrap().to_yaml();
-        assert_eq!(written, stored.yaml);
+        assert_eq!(written, &*stored.yaml);
         assert_eq!(
             spec_requirement(&written).map_or(0, |found| found.level),
             level.min(1)

@@ -18,7 +18,7 @@ fn reserved() -> Reserved {
     );
     state.specs.push(SpecRevision {
         revision: 2,
-        yaml: spec.to_yaml(),
+        yaml: spec.to_yaml().into(),
         actor: String::new(),
         at_ms: 0,
     });
@@ -190,7 +190,7 @@ fn every_endpoint_is_reserved_also_one_that_is_a_hosts_address() {
     for (revision, spec) in (2..).zip(&specs) {
         state.specs.push(SpecRevision {
             revision,
-            yaml: spec.to_yaml(),
+            yaml: spec.to_yaml().into(),
             actor: String::new(),
             at_ms: 0,
         });

@@ -9,7 +9,7 @@ use super::{
     ClusterState, EtcdMember, EtcdStage, Operation, OperationState, Refused, SealedSecret,
 };
 use crate::command::{AddToken, OperationKind, RestoreStep};
-use crate::spec::{ClusterSpec, TargetSpec};
+use crate::spec::TargetSpec;
 
 /// The parameter of a restore that names the [`EtcdMember::generation`] of its data.
 pub const GENERATION: &str = "generation";
@@ -111,8 +111,8 @@ impl TargetSpec {
         };
         let mut revisions = state.specs.iter();
         let active = revisions.rfind(|revision| revision.at_ms <= last.created_at_ms);
-        let spec = active.and_then(|revision| ClusterSpec::parse_stored(&revision.yaml).ok());
-        let backup = spec.as_ref().and_then(|spec| spec.backup.as_ref());
+        let spec = active.and_then(|revision| revision.yaml.parsed());
+        let backup = spec.and_then(|spec| spec.backup.as_ref());
         let mut targets = backup.iter().flat_map(|backup| backup.targets.values());
         self.is_share() && targets.any(|other| other.is_share() && self.same_location(other))
     }

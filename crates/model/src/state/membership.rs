@@ -34,7 +34,7 @@ impl ClusterState {
         });
         self.specs.push(SpecRevision {
             revision: 1,
-            yaml: create.spec_yaml.clone(),
+            yaml: create.spec_yaml.clone().into(),
             actor: entry.actor.clone(),
             at_ms: entry.at_ms,
         });

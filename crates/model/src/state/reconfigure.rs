@@ -32,7 +32,7 @@ impl ClusterState {
         let revision = present + 1;
         self.specs.push(SpecRevision {
             revision,
-            yaml: yaml.to_owned(),
+            yaml: yaml.to_owned().into(),
             actor: entry.actor.clone(),
             at_ms: entry.at_ms,
         });

@@ -20,7 +20,7 @@ use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::NOSPACE;
 use khactl_model::facts::{ComponentReport, ComponentState, HostReport};
-use khactl_model::spec::{ClusterSpec, ValidSpec};
+use khactl_model::spec::ValidSpec;
 use khactl_model::state::{DRAIN, Host, Operation};
 use khactl_model::status::Problem;
 use std::collections::BTreeSet;
@@ -189,7 +189,7 @@ fn renewal(cx: &ClusterCx<'_>) -> Option<Step> {
     Some(Step::Do(
         Effect::Propose(Command::ChangeArguments {
             based_on: newest.revision,
-            yaml: newest.yaml.clone(),
+            yaml: newest.yaml.to_string(),
             why: String::new(),
         }),
         format!(
@@ -404,11 +404,10 @@ fn previous_revision(cx: &ClusterCx<'_>) -> Option<u64> {
 /// The newest spec with the arguments of another revision; `None` if the arguments are the same.
 fn with_arguments_of_revision(cx: &ClusterCx<'_>, revision: u64) -> Option<ValidSpec> {
     // A spec made from an older revision would drop what this leader cannot read.
-    ClusterSpec::parse_stored(cx.state.spec_yaml()?).ok()?;
+    cx.state.specs.last()?.yaml.parsed()?;
     let mut specs = cx.state.specs.iter();
     let other = specs.find(|spec| spec.revision == revision)?;
-    let other = ClusterSpec::parse_stored(&other.yaml).ok()?;
-    let next = with_arguments_of(cx.spec, &other)?;
+    let next = with_arguments_of(cx.spec, other.yaml.parsed()?)?;
     (next != *cx.spec).then_some(next)
 }
 
@@ -568,7 +567,7 @@ fn spec_of(cx: &ClusterCx<'_>, host: &Host) -> Option<ValidSpec> {
     let revision = cx.state.arguments_of(host.id)?;
     let mut specs = cx.state.specs.iter();
     let own = specs.find(|spec| spec.revision == revision)?;
-    ClusterSpec::parse_stored(&own.yaml).ok()
+    own.yaml.parsed().cloned()
 }
 
 /// Whether new arguments of `changed` can make `exited` exit: it is the same component, or depends on it.

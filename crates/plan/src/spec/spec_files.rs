@@ -142,7 +142,7 @@ pub fn kept(state: &ClusterState, next: &ValidSpec) -> Vec<String> {
     let revisions = state.specs.iter().rev().enumerate();
     let earlier: Vec<ValidSpec> = revisions
         .filter(|(age, spec)| age + 1 < REVISIONS_KEPT || running.contains(&spec.revision))
-        .filter_map(|(_, spec)| ClusterSpec::parse_stored(&spec.yaml).ok())
+        .filter_map(|(_, spec)| spec.yaml.parsed().cloned())
         .collect();
     let files = earlier
         .iter()

@@ -67,7 +67,7 @@ impl FakeCluster {
         tree["spec"]["nodes"] =
             serde_json::json!({"bundle": "/nodes", "maxUnavailable": max_unavailable});
         self.spec = parse(&tree.to_string());
-        self.state.specs.last_mut().unwrap().yaml = self.spec.to_yaml();
+        self.state.specs.last_mut().unwrap().yaml = self.spec.to_yaml().into();
         for (name, octet) in names.iter().zip(1_u8..) {
             let record = NodeRecord {
                 address: [10, 77, 1, octet].into(),

@@ -279,7 +279,7 @@ fn a_rollout_is_journaled_from_level_1_on_and_a_newer_one_supersedes_it_even_whi
     });
     assert_eq!(cluster.state.arguments, before);
 
-    let yaml = cluster.state.specs[0].yaml.clone();
+    let yaml = cluster.state.specs[0].yaml.to_string();
     cluster.propose(Command::ChangeArguments {
         based_on: 2,
         yaml,

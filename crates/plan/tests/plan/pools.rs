@@ -53,7 +53,7 @@ fn pooled() -> FakeCluster {
     cluster.add_nodes(&NODES, 1);
     let pools = json!({"a": {"maxUnavailable": 2}, "b": {}});
     cluster.spec = with_field(&cluster.spec, &["pools"], pools);
-    cluster.state.specs.last_mut().unwrap().yaml = cluster.spec.to_yaml();
+    cluster.state.specs.last_mut().unwrap().yaml = cluster.spec.to_yaml().into();
     for name in &NODES[..4] {
         let command = move_to(name, Some(&name[..1]));
         cluster.try_propose(command.into()).unwrap();

@@ -439,7 +439,7 @@ fn a_share_is_established_by_the_first_backup_after_it_enters_the_spec() {
         });
         SpecRevision {
             revision: 0,
-            yaml: tree.to_string(),
+            yaml: tree.to_string().into(),
             actor: String::new(),
             at_ms,
         }

@@ -51,7 +51,7 @@ fn every_member_must_be_a_snapshot_past_the_newest_entry_before_a_minor_upgrade(
             tree["spec"]["controlPlane"]["etcd"]["extraArgs"] =
                 serde_json::json!({"snapshot-count": count});
         }
-        state.specs[0].yaml = tree.to_string();
+        state.specs[0].yaml = tree.to_string().into();
         etcd_log::goal(&state, "3.6.14", &members(version, [40, 98]))
     };
     assert_eq!(goal(None, "3.6.11"), Ok(10_101));

@@ -95,10 +95,7 @@ fn marks(spec: &ClusterSpec, is_member: bool) -> Marks {
 }
 
 fn marks_of_all_revisions(state: &ClusterState) -> Vec<String> {
-    let specs = state
-        .specs
-        .iter()
-        .filter_map(|stored| ClusterSpec::parse_stored(&stored.yaml).ok());
+    let specs = state.specs.iter().filter_map(|stored| stored.yaml.parsed());
     let mut ids = vec![NETWORK_DOWN_TAINT.to_owned()];
     for spec in specs {
         let pools = spec.pool_names().map(Some).chain([None]);

@@ -17,7 +17,7 @@ pub(super) fn identity_day(cx: &Cx<'_>) -> Option<i64> {
             .revisions()
             .any(|used| used == spec.revision)
     });
-    let mut earlier = running.filter_map(|spec| ClusterSpec::parse_stored(&spec.yaml).ok());
+    let mut earlier = running.filter_map(|spec| spec.yaml.parsed());
     let needed = cx.spec.control_plane.may_reject_anonymous()
         || earlier.any(|spec| spec.control_plane.may_reject_anonymous());
     needed.then_some(cx.wall_s / DAY_S)

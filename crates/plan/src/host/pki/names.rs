@@ -59,7 +59,7 @@ fn was_removed(cx: &Cx<'_>, name: &str) -> bool {
         let newest_first = cx.state.specs.iter().rev();
         newest_first
             .filter(move |revision| revision.yaml.contains(word))
-            .filter_map(|revision| ClusterSpec::parse_stored(&revision.yaml).ok())
+            .filter_map(|revision| revision.yaml.parsed())
     };
     // Certificates keep former endpoints.
     let was_endpoint = revisions("endpoint").any(|spec| {
@@ -67,7 +67,7 @@ fn was_removed(cx: &Cx<'_>, name: &str) -> bool {
             .as_ref()
             .is_some_and(|endpoint| same(&endpoint.host, name))
     });
-    !was_endpoint && revisions("").any(|spec| has(&configured(&spec), name))
+    !was_endpoint && revisions("").any(|spec| has(&configured(spec), name))
 }
 
 fn configured(spec: &ClusterSpec) -> Vec<String> {

@@ -48,8 +48,8 @@ pub fn goal(state: &ClusterState, from: &str, members: &[MemberLog]) -> Result<u
                 .values()
                 .any(|host| state.arguments_of(host.id) == Some(spec.revision))
     });
-    let specs = in_use.filter_map(|spec| ClusterSpec::parse_stored(&spec.yaml).ok());
-    let count = specs.map(|spec| snapshot_count(&spec)).max();
+    let specs = in_use.filter_map(|spec| spec.yaml.parsed());
+    let count = specs.map(|spec| snapshot_count(spec)).max();
     let count = count.unwrap_or(SNAPSHOT_COUNT);
     if count > COUNT_MAX {
         return Err(format!(
