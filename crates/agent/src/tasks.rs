@@ -38,6 +38,22 @@ impl Tasks {
         set.spawn(named);
     }
 
+    /// Starts a task that is cancelled when shutdown is requested.
+    pub fn spawn_until_stop(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        // Without the box, each enclosing future would reserve the task's size twice.
+        let (task, stopping) = (Box::pin(task), self.stopping());
+        self.spawn(name, async move {
+            tokio::select! {
+                () = task => {}
+                () = stopping => {}
+            }
+        });
+    }
+
     /// Completes when shutdown is requested.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut stop = self.stop.subscribe();

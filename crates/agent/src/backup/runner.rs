@@ -29,13 +29,9 @@ struct Setup {
 }
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
-    let stopping = agent.tasks.stopping();
     let (owner, agent, member) = (agent, Arc::clone(agent), Arc::clone(member));
-    owner.tasks.spawn("backups", async move {
-        tokio::select! {
-            () = run(&agent, &member) => {}
-            () = stopping => {}
-        }
+    owner.tasks.spawn_until_stop("backups", async move {
+        run(&agent, &member).await;
     });
 }
 

@@ -38,14 +38,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
-    let stopping = agent.tasks.stopping();
     let (member, digests) = (Arc::clone(member), agent.digests.clone());
-    agent.tasks.spawn("fetch the bundle", async move {
-        tokio::select! {
-            () = run(&member, &digests) => {}
-            () = stopping => {}
-        }
-    });
+    agent
+        .tasks
+        .spawn_until_stop("fetch the bundle", async move {
+            run(&member, &digests).await;
+        });
 }
 
 async fn run(member: &Member, digests: &DigestCache) {

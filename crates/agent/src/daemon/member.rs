@@ -177,13 +177,9 @@ pub(super) async fn start_from_disk(
     if let Some(removal) = agent.store.removal().await? {
         adopt(agent, removal.cluster_id()).await?;
         agent.post_removal.set(removal.clone());
-        let stopping = agent.tasks.stopping();
         let (tasks, agent) = (&agent.tasks, Arc::clone(agent));
-        tasks.spawn("depart", async move {
-            tokio::select! {
-                () = post_removal::clean_up(&agent, removal) => {}
-                () = stopping => {}
-            }
+        tasks.spawn_until_stop("depart", async move {
+            post_removal::clean_up(&agent, removal).await;
         });
         return Ok(());
     }
@@ -199,17 +195,10 @@ pub(super) async fn start_from_disk(
 /// Starts a member whenever `init` or `join` asks for one.
 pub(super) fn serve_start_requests(agent: &Arc<Agent>, mut requests: mpsc::Receiver<StartRequest>) {
     let (tasks, agent) = (&agent.tasks, Arc::clone(agent));
-    let stopping = tasks.stopping();
-    tasks.spawn("start a member", async move {
-        let serve = async {
-            while let Some((record, answer)) = requests.recv().await {
-                // The member keeps running even if the requester has been cancelled.
-                let _ = answer.send(start_member(&agent, record, false).await);
-            }
-        };
-        tokio::select! {
-            () = serve => {}
-            () = stopping => {}
+    tasks.spawn_until_stop("start a member", async move {
+        while let Some((record, answer)) = requests.recv().await {
+            // The member keeps running even if the requester has been cancelled.
+            let _ = answer.send(start_member(&agent, record, false).await);
         }
     });
 }
@@ -327,9 +316,8 @@ fn start_loops_when_caught_up(
     };
     let rejoining = AgentError::new(codes::HOST_REPAIRING, "start as a member", cause, advice);
     agent.damage.send_replace(Some(rejoining));
-    let stopping = agent.tasks.stopping();
     let (tasks, agent, member) = (&agent.tasks, Arc::clone(agent), Arc::clone(member));
-    tasks.spawn("catch up", async move {
+    tasks.spawn_until_stop("catch up", async move {
         let catch_up = async {
             while member.cluster.barrier().await.is_err()
                 || member.cluster.raft.finish_rejoining().is_err()
@@ -342,7 +330,6 @@ fn start_loops_when_caught_up(
         tokio::select! {
             () = catch_up => {}
             () = own_files::await_store_loss(&agent) => {}
-            () = stopping => {}
         }
     });
 }
@@ -420,29 +407,22 @@ fn serve_agents(agent: &Arc<Agent>, member: &Arc<Member>, listener: TlsListener)
 /// Keeps the known peers equal to the cluster's hosts, and wakes the loops at every entry.
 fn follow_members(agent: &Arc<Agent>, member: &Arc<Member>) {
     let member = Arc::clone(member);
-    let stopping = agent.tasks.stopping();
-    agent.tasks.spawn("follow the log", async move {
+    agent.tasks.spawn_until_stop("follow the log", async move {
         let mut applied = member.cluster.raft.applied();
         let mut known = Vec::new();
-        let follow = async {
-            loop {
-                applied.borrow_and_update();
-                let hosts = member.cluster.replica.read(|m| members_of(m.state()));
-                if !hosts.is_empty() && hosts != known {
-                    member.cluster.peers.set_members(hosts.clone());
-                    known = hosts;
-                }
-                member.wakeups.host.notify_one();
-                member.wakeups.vip.notify_one();
-                member.wakeups.leader.notify_one();
-                if applied.changed().await.is_err() {
-                    return;
-                }
+        loop {
+            applied.borrow_and_update();
+            let hosts = member.cluster.replica.read(|m| members_of(m.state()));
+            if !hosts.is_empty() && hosts != known {
+                member.cluster.peers.set_members(hosts.clone());
+                known = hosts;
             }
-        };
-        tokio::select! {
-            () = follow => {}
-            () = stopping => {}
+            member.wakeups.host.notify_one();
+            member.wakeups.vip.notify_one();
+            member.wakeups.leader.notify_one();
+            if applied.changed().await.is_err() {
+                return;
+            }
         }
     });
 }
@@ -451,9 +431,9 @@ fn follow_members(agent: &Arc<Agent>, member: &Arc<Member>) {
 /// A8).
 fn confirm(agent: &Arc<Agent>, member: &Arc<Member>) {
     let member = Arc::clone(member);
-    let stopping = agent.tasks.stopping();
-    agent.tasks.spawn("confirm the state", async move {
-        let confirm = async {
+    agent
+        .tasks
+        .spawn_until_stop("confirm the state", async move {
             while member.cluster.barrier().await.is_err() {
                 if member.membership.removed().is_some() {
                     return;
@@ -462,27 +442,17 @@ fn confirm(agent: &Arc<Agent>, member: &Arc<Member>) {
             }
             member.cluster.confirmed.store(true, Ordering::Release);
             member.wakeups.vip.notify_one();
-        };
-        tokio::select! {
-            () = confirm => {}
-            () = stopping => {}
-        }
-    });
+        });
 }
 
 /// Exits khad if Raft stops, for example after a disk failure, because Raft cannot restart within the process. The supervisor restarts
 /// khad while the components keep running.
 fn watch_consensus(agent: &Arc<Agent>, cluster: &Arc<Cluster>) {
     let cluster = Arc::clone(cluster);
-    let stopping = agent.tasks.stopping();
-    agent.tasks.spawn("watch consensus", async move {
-        tokio::select! {
-            why = cluster.raft.stopped() => {
-                tracing::error!(%why, "Raft stopped; khad is exiting and must be restarted");
-                std::process::exit(70);
-            }
-            () = stopping => {}
-        }
+    agent.tasks.spawn_until_stop("watch consensus", async move {
+        let why = cluster.raft.stopped().await;
+        tracing::error!(%why, "Raft stopped; khad is exiting and must be restarted");
+        std::process::exit(70);
     });
 }
 

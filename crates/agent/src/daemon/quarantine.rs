@@ -31,13 +31,9 @@ pub(super) fn is_damage(error: &AgentError) -> bool {
 /// Keeps trying to start as a member.
 pub(super) fn spawn(agent: &Arc<Agent>, configured: Option<IpAddr>, damage: AgentError) {
     publish_damage(agent, &damage);
-    let stopping = agent.tasks.stopping();
     let (tasks, agent) = (&agent.tasks, Arc::clone(agent));
-    tasks.spawn("quarantine", async move {
-        tokio::select! {
-            () = run(&agent, configured, damage) => {}
-            () = stopping => {}
-        }
+    tasks.spawn_until_stop("quarantine", async move {
+        run(&agent, configured, damage).await;
     });
 }
 

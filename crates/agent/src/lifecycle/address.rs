@@ -69,13 +69,9 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, started_on_new: bo
         "wait",
     );
     report(member, Some(&waiting));
-    let stopping = agent.tasks.stopping();
     let (tasks, agent, member) = (&agent.tasks, Arc::clone(agent), Arc::clone(member));
-    tasks.spawn("change the address", async move {
-        tokio::select! {
-            () = complete(&agent, &member) => {}
-            () = stopping => {}
-        }
+    tasks.spawn_until_stop("change the address", async move {
+        complete(&agent, &member).await;
     });
 }
 

@@ -189,12 +189,9 @@ fn refused(cause: String) -> AgentError {
 
 /// Starts the task that reboots this host in its turn.
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
-    let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
-    agent.tasks.spawn("reboot", async move {
-        tokio::select! {
-            () = reboot_in_turn(&member) => {}
-            () = stopping => {}
-        }
+    let member = Arc::clone(member);
+    agent.tasks.spawn_until_stop("reboot", async move {
+        reboot_in_turn(&member).await;
     });
 }
 

@@ -64,14 +64,12 @@ impl Need {
 
 /// Starts the task that renews the certificate in `live`.
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, live: Arc<LiveCertificate>) {
-    let stopping = agent.tasks.stopping();
     let (store, member) = (agent.store.clone(), Arc::clone(member));
-    agent.tasks.spawn("renew the certificate", async move {
-        tokio::select! {
-            () = renewal_loop(&store, &member, &live) => {}
-            () = stopping => {}
-        }
-    });
+    agent
+        .tasks
+        .spawn_until_stop("renew the certificate", async move {
+            renewal_loop(&store, &member, &live).await;
+        });
 }
 
 /// Returns once this host is removed from the cluster, because its keys are then deleted.

@@ -30,13 +30,12 @@ const RECHECK_MS: u64 = 1_000;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
-    let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
-    agent.tasks.spawn("kubernetes endpoints", async move {
-        tokio::select! {
-            () = run(&member) => {}
-            () = stopping => {}
-        }
-    });
+    let member = Arc::clone(member);
+    agent
+        .tasks
+        .spawn_until_stop("kubernetes endpoints", async move {
+            run(&member).await;
+        });
 }
 
 /// One API server's time out of service.

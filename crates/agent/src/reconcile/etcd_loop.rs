@@ -34,14 +34,12 @@ const FSYNC_INTERVAL_MS: u64 = 30_000;
 const FSYNC_SAMPLES: usize = 20;
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
-    let stopping = agent.tasks.stopping();
     let (tasks, agent, member) = (&agent.tasks, Arc::clone(agent), Arc::clone(member));
-    tasks.spawn("etcd loop", async move {
+    tasks.spawn_until_stop("etcd loop", async move {
         tokio::select! {
             () = Poller::default().run(&agent, &member) => {}
             () = defragment_loop(&agent, &member) => {}
             () = super::comparison_loop::run(&member) => {}
-            () = stopping => {}
         }
     });
 }

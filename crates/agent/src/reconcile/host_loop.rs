@@ -68,12 +68,8 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
         rotated_ms: 0,
         started_ms: time::boot_ms(),
     };
-    let stopping = agent.tasks.stopping();
-    agent.tasks.spawn("host loop", async move {
-        tokio::select! {
-            () = host.run() => {}
-            () = stopping => {}
-        }
+    agent.tasks.spawn_until_stop("host loop", async move {
+        host.run().await;
     });
 }
 

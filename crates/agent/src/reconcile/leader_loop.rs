@@ -44,26 +44,19 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
         leads_until_ms: 0,
         last_transfer: LastTransfer::default(),
     };
-    let stopping = agent.tasks.stopping();
-    agent.tasks.spawn("cluster loop", async move {
-        let run = async {
-            loop {
-                let pause = match leader.reconcile().await {
-                    Outcome::Wait(pause) => pause,
-                    Outcome::Failed => {
-                        // Ignore notifications, which arrive constantly and would speed up the retries.
-                        time::pause(AFTER_FAILURE).await;
-                        continue;
-                    }
-                };
-                let _ = tokio::time::timeout(pause, leader.member.wakeups.leader.notified()).await;
-                // Batch the reports, which arrive from every host.
-                time::pause(MIN_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            () = run => {}
-            () = stopping => {}
+    agent.tasks.spawn_until_stop("cluster loop", async move {
+        loop {
+            let pause = match leader.reconcile().await {
+                Outcome::Wait(pause) => pause,
+                Outcome::Failed => {
+                    // Ignore notifications, which arrive constantly and would speed up the retries.
+                    time::pause(AFTER_FAILURE).await;
+                    continue;
+                }
+            };
+            let _ = tokio::time::timeout(pause, leader.member.wakeups.leader.notified()).await;
+            // Batch the reports, which arrive from every host.
+            time::pause(MIN_INTERVAL).await;
         }
     });
 }

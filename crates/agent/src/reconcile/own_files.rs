@@ -16,13 +16,11 @@ use crate::time;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
-    let stopping = agent.tasks.stopping();
     let (tasks, agent, member) = (&agent.tasks, Arc::clone(agent), Arc::clone(member));
-    tasks.spawn("watch the agent's files", async move {
+    tasks.spawn_until_stop("watch the agent's files", async move {
         tokio::select! {
             () = run(&agent, &member) => {}
             () = await_store_loss(&agent) => {}
-            () = stopping => {}
         }
     });
 }

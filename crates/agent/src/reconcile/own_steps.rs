@@ -20,9 +20,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let member = Arc::clone(member);
-    let stopping = agent.tasks.stopping();
-    agent.tasks.spawn("check this host's steps", async move {
-        let run = async {
+    agent
+        .tasks
+        .spawn_until_stop("check this host's steps", async move {
             let mut applied = member.cluster.raft.applied();
             loop {
                 applied.borrow_and_update();
@@ -37,12 +37,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
                     return;
                 }
             }
-        };
-        tokio::select! {
-            () = run => {}
-            () = stopping => {}
-        }
-    });
+        });
 }
 
 /// Each step with what it waits for; empty while this host has no such operation.

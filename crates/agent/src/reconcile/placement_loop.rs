@@ -24,12 +24,8 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Member) {
         fitness: FitnessHistory::default(),
         term: None,
     };
-    let stopping = agent.tasks.stopping();
-    agent.tasks.spawn("placement loop", async move {
-        tokio::select! {
-            () = placement.run() => {}
-            () = stopping => {}
-        }
+    agent.tasks.spawn_until_stop("placement loop", async move {
+        placement.run().await;
     });
 }
 

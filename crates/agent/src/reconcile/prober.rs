@@ -91,13 +91,7 @@ impl Prober {
                     Arc::clone(&changed),
                     Arc::clone(health),
                 );
-                let stopping = tasks.stopping();
-                tasks.spawn(task, async move {
-                    tokio::select! {
-                        () = probe_component => {}
-                        () = stopping => {}
-                    }
-                });
+                tasks.spawn_until_stop(task, probe_component);
                 (component, Slot { target, found })
             })
             .collect();

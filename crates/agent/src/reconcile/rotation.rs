@@ -37,12 +37,9 @@ const CONCURRENT_REWRITES: usize = 8;
 const SECRETS_NAMED: usize = 20;
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
-    let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
-    agent.tasks.spawn("rotation", async move {
-        tokio::select! {
-            () = run(&member) => {}
-            () = stopping => {}
-        }
+    let member = Arc::clone(member);
+    agent.tasks.spawn_until_stop("rotation", async move {
+        run(&member).await;
     });
 }
 

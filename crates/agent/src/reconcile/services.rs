@@ -23,16 +23,17 @@ use feed::Feed;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn spawn(agent: &Agent, member: &Arc<Member>) {
-    let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
-    agent.tasks.spawn("Services at the VIP", async move {
-        let feed = Feed::default();
-        tokio::select! {
-            () = Box::pin(follow_while_enabled(&member, &feed)) => {}
-            () = Box::pin(host::run(&member, &feed)) => {}
-            () = Box::pin(publish::run(&member, &feed)) => {}
-            () = stopping => {}
-        }
-    });
+    let member = Arc::clone(member);
+    agent
+        .tasks
+        .spawn_until_stop("Services at the VIP", async move {
+            let feed = Feed::default();
+            tokio::select! {
+                () = Box::pin(follow_while_enabled(&member, &feed)) => {}
+                () = Box::pin(host::run(&member, &feed)) => {}
+                () = Box::pin(publish::run(&member, &feed)) => {}
+            }
+        });
 }
 
 /// The active spec, if it lists ports for Services.

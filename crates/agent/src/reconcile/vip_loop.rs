@@ -106,12 +106,8 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, paths: Paths, jitt
         draining_adopted: false,
         arming: Arming::default(),
     };
-    let stopping = agent.tasks.stopping();
-    agent.tasks.spawn("khavip loop", async move {
-        tokio::select! {
-            () = vip.run() => {}
-            () = stopping => {}
-        }
+    agent.tasks.spawn_until_stop("khavip loop", async move {
+        vip.run().await;
     });
 }
 

@@ -19,13 +19,12 @@ const AFTER_FAILURE: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn spawn(agent: &Agent, member: &Arc<Member>) {
-    let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
-    agent.tasks.spawn("check the route to the VIP", async move {
-        tokio::select! {
-            () = run(&member) => {}
-            () = stopping => {}
-        }
-    });
+    let member = Arc::clone(member);
+    agent
+        .tasks
+        .spawn_until_stop("check the route to the VIP", async move {
+            run(&member).await;
+        });
 }
 
 async fn run(member: &Member) {

@@ -21,13 +21,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let member = Arc::clone(member);
-    let stopping = agent.tasks.stopping();
-    agent.tasks.spawn("workloads", async move {
+    agent.tasks.spawn_until_stop("workloads", async move {
         tokio::select! {
             () = follow_leadership(&member) => {}
             () = checks::reach_services(&member) => {}
             () = issuers::run(&member) => {}
-            () = stopping => {}
         }
     });
 }

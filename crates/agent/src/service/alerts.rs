@@ -28,12 +28,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
-    let (member, stopping) = (Arc::clone(member), agent.tasks.stopping());
-    agent.tasks.spawn("alerts", async move {
-        tokio::select! {
-            () = Box::pin(run(&member)) => {}
-            () = stopping => {}
-        }
+    let member = Arc::clone(member);
+    agent.tasks.spawn_until_stop("alerts", async move {
+        Box::pin(run(&member)).await;
     });
 }
 

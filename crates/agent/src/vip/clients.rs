@@ -18,14 +18,15 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, cluster: &Arc<Cluster>) {
-    let (cluster, stopping) = (Arc::clone(cluster), agent.tasks.stopping());
-    agent.tasks.spawn("share the VIP's clients", async move {
-        tokio::select! {
-            () = share(&cluster, false) => {}
-            () = share_those_of_services(&cluster) => {}
-            () = stopping => {}
-        }
-    });
+    let cluster = Arc::clone(cluster);
+    agent
+        .tasks
+        .spawn_until_stop("share the VIP's clients", async move {
+            tokio::select! {
+                () = share(&cluster, false) => {}
+                () = share_those_of_services(&cluster) => {}
+            }
+        });
 }
 
 /// Waits until the spec lists ports for Services. Every agent then supports feature level 3, and can tell the two lists apart.

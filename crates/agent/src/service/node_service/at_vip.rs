@@ -22,13 +22,12 @@ pub(super) fn spawn(
     live: Arc<LiveCertificate>,
     routes: Routes,
 ) {
-    let (cluster, stopping) = (Arc::clone(cluster), agent.tasks.stopping());
-    agent.tasks.spawn("serve nodes at the VIP", async move {
-        tokio::select! {
-            () = run(&cluster, &live, &routes) => {}
-            () = stopping => {}
-        }
-    });
+    let cluster = Arc::clone(cluster);
+    agent
+        .tasks
+        .spawn_until_stop("serve nodes at the VIP", async move {
+            run(&cluster, &live, &routes).await;
+        });
 }
 
 fn vips(cluster: &Cluster, current: &mut CurrentSpec) -> Vec<IpAddr> {
