@@ -48,13 +48,11 @@ pub(super) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
         suspected_ms: 0,
         recheck_at_ms: 0,
     };
-    let stopping = agent.tasks.stopping();
-    agent.tasks.spawn("lost hosts' Leases", async move {
-        tokio::select! {
-            () = watch.run() => {}
-            () = stopping => {}
-        }
-    });
+    agent
+        .tasks
+        .spawn_until_stop("lost hosts' Leases", async move {
+            watch.run().await;
+        });
 }
 
 /// One Lease as this host sees it.

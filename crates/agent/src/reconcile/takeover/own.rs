@@ -61,16 +61,12 @@ pub(super) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, component: Compone
     };
     // Check before the component can be restarted: an exit that happened while khad was down is still in the registry.
     let earlier_exit = watcher.dead();
-    let stopping = agent.tasks.stopping();
     let name = match component {
         ComponentName::KubeControllerManager => "own controller-manager's Lease",
         _ => "own scheduler's Lease",
     };
-    agent.tasks.spawn(name, async move {
-        tokio::select! {
-            () = watcher.run(earlier_exit) => {}
-            () = stopping => {}
-        }
+    agent.tasks.spawn_until_stop(name, async move {
+        watcher.run(earlier_exit).await;
     });
 }
 
