@@ -177,8 +177,6 @@ async fn images(config: &Config, args: &[&str]) -> Result<String> {
 /// Deletes what containerd has created; its directory may be a disk with other files. containerd and all containers must have stopped.
 pub(crate) async fn clear(config: &Config) -> Result<()> {
     let root = config.data("containerd");
-    saved_images::save(config, &root.join(BLOBS))
-        .context("save the images that were imported by hand")?;
     // The database goes first, so that the next facts show an interrupted deletion.
     let mut paths = vec![
         root.join(METADATA),
@@ -188,7 +186,20 @@ pub(crate) async fn clear(config: &Config) -> Result<()> {
     let names = tool::names_in(&root).into_iter();
     let own = names.filter(|name| name.starts_with("io.containerd.") || name == "tmpmounts");
     paths.extend(own.map(|name| root.join(name)));
-    volumes::remove(&paths).await.map_err(|error| {
+    let content: Vec<_> = paths
+        .extract_if(.., |path| root.join(BLOBS).starts_with(path))
+        .collect();
+    let remove = async {
+        // Before the images are saved, which needs a little disk space.
+        volumes::remove(&paths).await?;
+        saved_images::save(config, &root.join(BLOBS)).map_err(|cause| {
+            let index = config.data(saved_images::INDEX);
+            let cause = format!("the images that were imported by hand cannot be saved (to give them up, delete {}): {cause}", index.display());
+            crate::error::failed("save images", cause)
+        })?;
+        volumes::remove(&content).await
+    };
+    remove.await.map_err(|error| {
         let advice = "fix this error or reboot the node; khanode then continues";
         NodeError::new(
             &error.code,

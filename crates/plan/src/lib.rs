@@ -33,7 +33,7 @@ pub use host::cause::{probable_cause, taken_address};
 pub use host::component::{Component, Plan, Status};
 pub use host::crash::{crash_of, exits_of};
 pub use host::cx::{Cx, Paths};
-pub use host::etcd::damage::{ROLLED_BACK, blames_data, startup_hash};
+pub use host::etcd::damage::{ROLLED_BACK, blames_data, blames_host, startup_hash};
 pub use host::etcd::quota_bytes as etcd_quota_bytes;
 pub use host::khavip::{Silence, confirm_readiness, plan_khavip, vip_config};
 pub use host::pki::{CertificateFiles, Watched, is_superseded, renewal_s, watched};

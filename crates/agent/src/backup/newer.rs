@@ -55,9 +55,6 @@ pub(crate) async fn than_backup(restore: &Restore<'_>) -> (Vec<String>, Option<C
     let lag_ms = source_newest.map_or(i64::MAX, |newest| verified.listed_at_ms - newest.at_ms);
 
     let mut places = Places::new(&full.cluster_id);
-    if !is_explicit {
-        places.skip(source);
-    }
     if let Some(cluster) = restore.running {
         places.add_own(cluster, restore.spec);
     }
@@ -68,7 +65,7 @@ pub(crate) async fn than_backup(restore: &Restore<'_>) -> (Vec<String>, Option<C
         places.add_around(Path::new(source)).await;
     }
     let (mut listed, mut warnings) = places.list().await;
-    if !is_explicit {
+    if !listed.iter().any(|(place, _)| place.starts_with(source)) {
         listed.push((source.to_owned(), verified.history.clone()));
     }
 
@@ -81,7 +78,9 @@ pub(crate) async fn than_backup(restore: &Restore<'_>) -> (Vec<String>, Option<C
             catalog
         };
         let newer = catalog.beyond(source_end).newest();
-        if let Some(newest) = newer.filter(|_| !is_serving || lag_ms > CURRENT_MS) {
+        // The operator of a serving cluster knows that it has data after the chosen point.
+        let is_news = !is_serving || (lag_ms > CURRENT_MS && !restore.has_point);
+        if let Some(newest) = newer.filter(|_| is_news) {
             has_newer = true;
             warnings.push(format!("{place} has newer data, up to {newest}, which this restore leaves out. To get it, restore from there instead"));
         }
@@ -103,6 +102,10 @@ pub(crate) async fn than_backup(restore: &Restore<'_>) -> (Vec<String>, Option<C
     let is_settled = is_serving && (is_explicit || (!has_newer && lag_ms < STALE_MS));
     let cutoff = Cutoff {
         origin: verified.origin,
+        after: ancestry
+            .records
+            .last()
+            .map_or(0, |last| last.branch.sequence),
         decided,
         at_ms: time::wall_ms(),
     };
@@ -127,7 +130,7 @@ pub(crate) async fn than_survivor(
         warnings.extend(newer.newest().map(|newest| {
             format!(
                 "this host's data ends at revision {revision}, and {place} has newer data, up to {newest}. To get it, restore from \
-                 there with `--history {}` after the recovery",
+                 there with `--history {}` after the recovery, before the retention deletes it",
                 newest.id
             )
         }));

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::targets::BackupTarget;
-use super::work::{remove, require_space};
+use super::work::{remove, require_space_with_reserve};
 use super::{blocking, gaps, io_error, lineage, with_cluster_keys};
 use crate::config::{BACKUP_SPOOL, Config};
 use crate::error::AgentError;
@@ -26,6 +26,9 @@ const CONTEXT: &str = "spool a backup segment";
 const BYTES_MAX: u64 = 1 << 30;
 /// The limit while the disk is down to etcd's reserve: enough for a target that keeps up.
 const BYTES_MAX_WHEN_SHORT: u64 = 64 << 20;
+/// Room for etcd's next log file. Segments may use the rest of the reserve, because after a recovery on a full disk they are the
+/// only backup.
+const FREE_BYTES_MIN: u64 = 96 << 20;
 const BLOCK_BYTES: u64 = 4096;
 const CONCURRENT_UPLOADS: usize = 8;
 const RETRY_FIRST: Duration = Duration::from_secs(1);
@@ -68,7 +71,7 @@ impl Spool {
         bytes: Vec<u8>,
     ) -> Result<(), AgentError> {
         self.trim_backlog(member, bytes.len() as u64).await;
-        require_space(CONTEXT, &self.root, bytes.len() as u64)?;
+        require_space_with_reserve(CONTEXT, &self.root, bytes.len() as u64 + FREE_BYTES_MIN)?;
         let name = path.rsplit('/').next().unwrap_or_default().to_owned();
         let (root, queues) = (self.root.clone(), self.queues.clone());
         let written = blocking(move || -> io::Result<()> {

@@ -47,7 +47,7 @@ pub(crate) fn require_space(context: &str, path: &Path, needed: u64) -> Result<(
     require(context, path, needed, usable_space(path))
 }
 
-/// [`require_space`] for a recovery, which may use the reserve because the cluster is down without it.
+/// [`require_space`] for work that protects the only copy of some data, and may therefore use the reserve.
 pub(super) fn require_space_with_reserve(
     context: &str,
     path: &Path,

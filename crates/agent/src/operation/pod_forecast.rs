@@ -36,11 +36,11 @@ pub(super) async fn warnings(
             None => probes.push(probe(name.clone(), record.address)),
         }
     }
-    let probed: Vec<_> = stream::iter(probes)
+    let found: Vec<_> = stream::iter(probes)
         .buffer_unordered(PROBES_AT_ONCE)
         .collect()
         .await;
-    nodes.extend(probed);
+    nodes.extend(found);
     forecast::warnings(stored, &nodes)
 }
 

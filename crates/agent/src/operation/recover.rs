@@ -264,7 +264,9 @@ async fn become_sole_member(
     let entry = Box::pin(check(agent, member, actor, progress)).await?;
 
     progress.begin("leases").await;
-    time::pause(Duration::from_millis(LEASE_S_MS)).await;
+    // A host may have returned during the trial.
+    let expiry = time::pause(Duration::from_millis(LEASE_S_MS));
+    tokio::join!(require_silent_hosts(&member.cluster), expiry).0?;
     // A host whose agent is down may still run khavip, and so participate in the old lease.
     let is_alive = |host: &&Host| {
         let silent_ms = preflight::lease_silent_ms(&member.views, host.id);
@@ -389,6 +391,10 @@ async fn require_lost_majority(cluster: &Cluster) -> Result<(), AgentError> {
             ),
         ));
     }
+    require_silent_hosts(cluster).await
+}
+
+async fn require_silent_hosts(cluster: &Cluster) -> Result<(), AgentError> {
     let runs_etcd = cluster.state().runs_etcd();
     let others = others(cluster);
     let answers = join_all(others.iter().map(|host| probe_host(host, runs_etcd))).await;

@@ -44,6 +44,8 @@ impl End {
 pub struct Cutoff {
     /// It identifies the restore's branch. A restore that was rolled back has none.
     pub origin: Origin,
+    /// The sequence of the last branch before it, because an earlier restore may have the same origin.
+    pub after: u32,
     /// Everything up to here was restored, or knowingly left out.
     pub decided: End,
     /// The time of the restore, which places the timelines that have no record.
@@ -148,6 +150,7 @@ impl Catalog {
             let is_its_fork = |record: &Record| {
                 let Origin { timeline, revision } = cutoff.origin;
                 (record.branch.parent, record.branch.fork_revision) == (timeline, revision)
+                    && record.branch.sequence > cutoff.after
             };
             let since = &ancestry.records[ancestry.records.iter().position(is_its_fork)?..];
             let rank = own.rank(&since[0].branch);

@@ -661,6 +661,7 @@ async fn data_that_a_restore_has_passed_over_stays_until_it_is_restored() {
             };
             Cutoffs::default().with(Cutoff {
                 origin,
+                after: 1,
                 decided,
                 at_ms: 0,
             })

@@ -38,7 +38,7 @@ impl Disk<'_> {
     /// Leaves room for segments, but not for a copy of etcd's data.
     pub(crate) fn fill_nearly(&self) -> Result<()> {
         self.shell(&format!(
-            "fallocate -l $(($(df -m --output=avail {DATA} | tail -n 1) - 300))M {DATA}/filler"
+            "fallocate -l $(($(df -m --output=avail {DATA} | tail -n 1) - $(du -sm {DATA}/etcd/member | cut -f1) - 150))M {DATA}/filler"
         ))
     }
 

@@ -45,6 +45,12 @@ impl RunningCopy {
             .await
         {
             Ok(etcd) => (etcd, None),
+            // A lack of memory or disk space is no reason to give up the last writes.
+            Err(fault)
+                if fault.cause.contains("SIGKILL") || khactl_plan::blames_host(&fault.cause) =>
+            {
+                return Err(fault);
+            }
             Err(fault) => {
                 tracing::warn!(refused = %fault, "etcd cannot replay a copy of its log; trying its database file");
                 (

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use khactl_backup::{Catalog, Directory, SegmentName, Target};
-use khactl_model::spec::{TargetSpec, ValidSpec};
+use khactl_model::spec::{S3Spec, TargetSpec, ValidSpec};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
@@ -41,27 +41,22 @@ impl<'a> Places<'a> {
         }
     }
 
-    /// Keeps a place from being added. Returns whether it was unknown.
-    pub(super) fn skip(&mut self, place: &str) -> bool {
-        self.known.insert(place.trim_end_matches('/').to_owned())
-    }
-
     fn add(&mut self, place: &str, target: Opened) {
-        if self.skip(place) {
+        if self.known.insert(place.trim_end_matches('/').to_owned()) {
             self.targets.push((place.to_owned(), target));
         }
     }
 
     /// The targets of a running cluster, with the copies on its other hosts.
     pub(super) fn add_own(&mut self, cluster: &Cluster, spec: &ValidSpec) {
-        for target in spec
-            .backup
-            .iter()
-            .flat_map(|backup| open_targets(cluster, backup))
-        {
+        let Some(backup) = &spec.backup else { return };
+        for target in open_targets(cluster, backup) {
             let place = match target.id.split_once('@').filter(|_| !target.readable) {
                 Some((_, host)) => format!("{} on {host}", target.location),
-                None => target.location,
+                None => backup
+                    .targets
+                    .get(&target.id)
+                    .map_or(target.location, place_of),
             };
             self.add(&place, target.backend.map_err(|error| error.cause));
         }
@@ -82,7 +77,7 @@ impl<'a> Places<'a> {
                         .map_err(|error| error.cause)
                 }
             };
-            self.add(entry.location(), target);
+            self.add(&place_of(entry), target);
         }
     }
 
@@ -119,6 +114,18 @@ impl<'a> Places<'a> {
             }
         }
         (listed, self.warnings)
+    }
+}
+
+/// Two services can have buckets of the same name.
+fn place_of(target: &TargetSpec) -> String {
+    match target {
+        TargetSpec::S3(S3Spec {
+            url,
+            endpoint: Some(endpoint),
+            ..
+        }) => format!("{url} at {endpoint}"),
+        _ => target.location().to_owned(),
     }
 }
 

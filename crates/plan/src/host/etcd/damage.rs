@@ -73,7 +73,7 @@ pub fn blames_data(log: &[String]) -> Option<String> {
 }
 
 /// Whether a line of etcd's log names a fault of the host, which says nothing about the data.
-pub(crate) fn blames_host(line: &str) -> bool {
+pub fn blames_host(line: &str) -> bool {
     HOST_FAULTS.iter().any(|words| line.contains(words))
 }
 

@@ -130,7 +130,7 @@ fn the_forecast_names_each_pod_that_may_be_deleted() {
     let expected = [
         ("cp2 will not", "anew: c"),
         ("n2 does not", "anew: b"),
-        ("these", "40 s: a"),
+        ("these", "): a"),
     ];
     assert_eq!(lines.len(), expected.len(), "{lines:?}");
     for (line, (start, end)) in lines.iter().zip(expected) {

@@ -47,7 +47,8 @@ pub fn warnings(stored: &StoredPods, nodes: &BTreeMap<String, Prospect>) -> Vec<
     });
     let awaited = (!awaited.is_empty()).then(|| {
         format!(
-            "these StatefulSet Pods keep their ephemeral volumes only if their nodes still have them, and khanode reports that within {} s: {}",
+            "these StatefulSet Pods keep their ephemeral volumes only if their nodes still have them, and khanode reports that within {} s \
+             (one that is not running also needs a khanode newer than 0.4.0, and no newer stateful Pod on its node): {}",
             REPORT_WAIT_MS / 1000,
             list(&awaited)
         )
