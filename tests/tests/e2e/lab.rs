@@ -11,7 +11,7 @@ use khactl_tests::{
 use tempfile::TempDir;
 
 /// `make lab` without its prerequisites, which are already built.
-const LAB_ALONE: &str = "make -o build -o kube lab";
+const LAB_ALONE: &str = "make -o lab-build lab";
 
 #[test]
 fn long_the_quick_starts_lab_works_word_for_word() {
@@ -26,7 +26,7 @@ fn long_the_quick_starts_lab_works_word_for_word() {
     assert!(output.contains(" writes acknowledged, 0 lost"), "{output}");
     // `make test-releases` turns the nodes off.
     if std::env::var_os("KHACTL_NODES").is_none_or(|nodes| nodes != "0") {
-        assert!(output.contains("n2: the node is Ready"), "{output}");
+        assert!(output.contains("every node is Ready"), "{output}");
         assert!(output.contains("scaled from 2 to 4 replicas"), "{output}");
         assert!(output.contains(" connections served, 0 failed"), "{output}");
         assert!(output.contains("WEB OUTAGE"), "{output}");

@@ -14,7 +14,7 @@ use khactl_model::status::ClusterStatus;
 use serde::Deserialize;
 
 use super::invocation::invocation;
-use super::{failed, nodes};
+use super::{failed, log, nodes};
 use crate::commands::{bundle, new_spec};
 use crate::failure::Failure;
 use crate::output::{Output, line};
@@ -102,10 +102,12 @@ pub(super) fn form(lab: &Lab, service_port: Option<u16>) -> Result<(), Failure> 
         &first.etc_dir().join("cluster.yaml"),
         &spec(lab, service_port)?,
     )?;
+    line(&format!("creating the cluster on {}", first.name()))?;
     khactl(lab, first.name(), &["init", "-f", SPEC])?;
 
     let others = &lab.hosts()[1..];
     if !others.is_empty() {
+        line("joining the other control-plane hosts")?;
         let uses = others.len().to_string();
         let token = ask(lab, first.name(), &["token", "create", "--uses", &uses])?;
         let member = format!("{}:9443", first.address());
@@ -171,7 +173,7 @@ pub(super) fn status(lab: &Lab, host: &str) -> Option<ClusterStatus> {
     serde_json::from_slice(&answer.stdout).ok()
 }
 
-/// Runs `khactl` in a host and shows its lines with the host's name.
+/// Runs `khactl` in a host and logs its lines with the host's name.
 fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
     let context = format!("khactl {} on {host}", arguments[0]);
     let mut command = lab.exec(host, "khactl").map_err(failed(&context))?;
@@ -193,7 +195,7 @@ fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
     // Reading stdout first cannot deadlock, because stderr is short and written last.
     if let Some(stdout) = child.stdout.take() {
         for text in BufReader::new(stdout).lines().map_while(Result::ok) {
-            line(&format!("{host}: {text}"))?;
+            log::record(lab, &format!("{host}: {text}"));
         }
     }
     let mut cause = String::new();
@@ -313,7 +315,7 @@ fn manifest(bundle: &Path) -> Result<Manifest, Failure> {
 }
 
 /// Where `make kube` puts the bundle, and the lab the binaries of its nodes.
-fn cache() -> Result<PathBuf, Failure> {
+pub(super) fn cache() -> Result<PathBuf, Failure> {
     if let Some(cache) = std::env::var_os("KHACTL_CACHE") {
         return Ok(cache.into());
     }

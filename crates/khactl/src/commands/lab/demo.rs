@@ -10,12 +10,12 @@ use khactl_lab::{Lab, LabOptions, VIP};
 use serde::Serialize;
 
 use super::cluster::{KUBECONFIG, PORT, boot, form, how_to_use, status, write_private};
-use super::failed;
 use super::kubectl::kubectl;
 use super::wait::{print_progress, wait};
 use super::workload::{
     Scaling, WEB_PORT, Workload, await_requests, await_withdrawal, browse, busy_node,
 };
+use super::{failed, log};
 use crate::cli::{Format, LabDemoArgs};
 use crate::failure::Failure;
 use crate::output::{Output, line, table};
@@ -58,12 +58,13 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
         ..LabOptions::default()
     };
     let lab = boot(&args.lab.name, options, output)?;
-    form(&lab, Some(WEB_PORT))?;
-    print_progress("kubectl get namespaces, from outside the cluster through the VIP:")?;
-    print_progress(&kubectl(&lab, &["get", "namespaces"])?)?;
-    print_progress(&kubectl(&lab, &["get", "--raw", "/readyz"])?)?;
-    print_progress("")?;
-    let report = measure(&lab)?;
+    let report = log::during(&lab, || {
+        form(&lab, Some(WEB_PORT))?;
+        log::record(&lab, &kubectl(&lab, &["get", "namespaces"])?);
+        log::record(&lab, &kubectl(&lab, &["get", "--raw", "/readyz"])?);
+        print_progress(&format!("the API answers at https://{VIP}:{PORT}"))?;
+        measure(&lab)
+    })?;
     output.show(&report, || render(&report))?;
     if !report.lost.is_empty() {
         return Err(Failure::new(

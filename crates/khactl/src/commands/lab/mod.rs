@@ -7,6 +7,7 @@ mod hosts;
 mod invocation;
 mod kubeconfig;
 mod kubectl;
+mod log;
 mod nodes;
 mod probe;
 mod until_closed;
@@ -67,7 +68,7 @@ fn up(args: &LabUpArgs, output: Output) -> Result<(), Failure> {
     if args.idle {
         return line("the hosts are up and their agents are idle");
     }
-    cluster::form(&lab, None)?;
+    log::during(&lab, || cluster::form(&lab, None))?;
     line(&cluster::how_to_use(&lab))
 }
 

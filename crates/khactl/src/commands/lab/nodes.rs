@@ -8,8 +8,8 @@ use khactl_lab::{CONTROL_PLANE_ROLE, Lab, LabHost, Role};
 use serde::Deserialize;
 
 use super::cluster::ask;
-use super::failed;
 use super::kubectl::{await_rollout, kubectl};
+use super::{failed, log};
 use crate::failure::Failure;
 use crate::output::line;
 
@@ -51,7 +51,7 @@ pub(super) fn join_all(lab: &Lab) -> Result<(), Failure> {
     })?;
     await_rollout(lab, "kube-system", "daemonset/kube-proxy")?;
     await_rollout(lab, "kube-system", "deployment/coredns")?;
-    line("kube-proxy and CoreDNS are running")
+    line("every node is Ready, and kube-proxy and CoreDNS are running")
 }
 
 fn kubeadm_command(lab: &Lab) -> Result<String, Failure> {
@@ -99,5 +99,6 @@ fn await_ready(lab: &Lab, host: &LabHost, with_kubeadm: bool) -> Result<(), Fail
         lab,
         &["wait", &node, "--for=condition=Ready", "--timeout=3m"],
     )?;
-    line(&format!("{name}: the node is Ready"))
+    log::record(lab, &format!("{name}: the node is Ready"));
+    Ok(())
 }

@@ -7,9 +7,9 @@ use khactl_lab::measure::{Measurement, SampleKind, Tally, now_us, tally};
 use khactl_lab::{BUSYBOX_IMAGE, Lab, VIP};
 use serde::Serialize;
 
-use super::failed;
 use super::kubectl::{await_rollout, kubectl};
 use super::wait::{print_progress, wait};
+use super::{failed, log};
 use crate::failure::Failure;
 
 const DEPLOYMENT: &str = "deployment/web";
@@ -93,7 +93,10 @@ impl<'a> Workload<'a> {
         let began_us = now_us();
         scale_to(self.lab, REPLICAS_AFTER)?;
         let ended_us = now_us();
-        print_progress(&kubectl(self.lab, &["get", "pods", "-o", "wide"])?)?;
+        log::record(
+            self.lab,
+            &kubectl(self.lab, &["get", "pods", "-o", "wide"])?,
+        );
         let samples = self.probe.stop().map_err(failed("measure"))?;
         Ok(Scaling {
             host_down: host_down.to_owned(),
@@ -127,7 +130,7 @@ pub(super) fn browse(lab: &Lab) -> Result<Measurement, Failure> {
     let client = Measurement::start(probe).map_err(&context)?;
     await_requests(&client)?;
     print_progress(&format!("web answers at http://{VIP}"))?;
-    print_progress(&kubectl(lab, &["get", "service/web"])?)?;
+    log::record(lab, &kubectl(lab, &["get", "service/web"])?);
     Ok(client)
 }
 
