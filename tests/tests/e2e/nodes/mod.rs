@@ -2,6 +2,7 @@
 
 mod access;
 mod admin_kubectl;
+mod applications;
 mod components;
 mod configuration;
 mod disasters;

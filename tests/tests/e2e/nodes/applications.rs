@@ -1,0 +1,44 @@
+//! One small cluster goes through what keeps applications available. The long tests beside this one have the variations.
+
+use anyhow::Result;
+use khactl_tests::{Cluster, NodeFault, StatefulWriter, built_bundle, with_service_ports};
+
+use super::{NODES, khactl, kubectl};
+
+#[test]
+fn a_service_at_the_vip_and_a_stateful_pod_survive_a_lost_node_and_a_node_repairs_itself()
+-> Result<()> {
+    let cluster = &Cluster::boot_with_nodes("nodesapps", 1, 2, &built_bundle());
+    let spec = with_service_ports(&cluster.spec().yaml(), &[80]);
+    cluster.form_from(&(spec + &cluster.node_sections("controlPlane: tainted")));
+    cluster.join_nodes();
+    cluster.deploy_shop();
+    let writer = StatefulWriter::deploy(cluster)?;
+    let first = writer.await_write()?;
+    let lost = &first.node;
+
+    cluster.step(&format!("{lost} is lost, and its Pod leaves the Service"));
+    cluster.host(lost).kill()?;
+    cluster.await_problem("KHA4600");
+    kubectl(
+        cluster,
+        &format!("wait pod/web-{lost} --for=condition=Ready=false"),
+    );
+    // Kubernetes would mark the Node first, so khactl has withdrawn the Pod.
+    let ready = "-o=jsonpath={.status.conditions[?(@.type=='Ready')].status}";
+    assert_eq!(
+        kubectl(cluster, &format!("get node/{lost} {ready}")),
+        "True"
+    );
+    let traffic = cluster.shop_traffic_during(|| {});
+    assert_eq!(traffic.failed, 0, "{traffic:?}");
+
+    cluster.step("a fence moves the StatefulSet's Pod");
+    khactl(cluster, &format!("node fence {lost} --powered-off --yes")).ok();
+    writer.await_replacement(&first)?;
+    writer.boot_fenced_node(&first)?;
+    cluster.await_nodes(&NODES);
+
+    cluster.survive_node_fault(lost, NodeFault::DamagedDatabase)?;
+    writer.check()
+}
