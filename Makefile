@@ -3,16 +3,22 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube build lab test test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 test-arm64 docs machine-test machine-test-node vagrant-test
+.PHONY: help setup setup-build rocksdb kube node-binaries build cargo-config lab-build lab test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 test-arm64 docs machine-test machine-test-node vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
+# With the targets that a plain `cargo test` leaves out, as in scripts/test.
+EVERY_TEST := --lib --bins --test '*'
+# Downloads run beside the compiler.
+SIDE_BY_SIDE := --no-print-directory --jobs
 # Tests in these binaries need root, namespaces or whole control planes.
 PRIVILEGED := binary(/^(root_|e2e$$)/)
 # End-to-end tests that only `make test-all` runs. docs/internals/testing.md says why.
 ROLLOUT := (binary(e2e) and test(/^rollout::/))
 UPGRADE := (binary(e2e) and test(/^upgrade::/))
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or test(/(^|::)long_/))
+# The clusters of `make test`.
+MAIN := test(/^(backup|cluster|lifecycle::one_host|membership|nodes::applications)::/)
 # `make test-all` runs test-long in these groups, so that an interrupted run loses less.
 DATA := test(/^(backup|histories|last_copy|lineage|rehearsal|repair|restore|restore_in_place)::/)
 GROUP_unit := not binary(e2e)
@@ -26,7 +32,7 @@ PER_RELEASE := test(/^(cluster|supervision|config)::/)
 # Lab nodes and workers need Kubernetes 1.32 or newer.
 ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
-SHELLCHECKED := .ci/run scripts/arm64 scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
+SHELLCHECKED := .ci/run scripts/arm64 scripts/node-binaries scripts/rocksdb scripts/stage scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
   packaging/fence-agent scripts/bmc tests/bmc/recipe.sh \
   tests/tests/e2e/firewalld.sh tests/tests/e2e/nodes/registries.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
@@ -34,68 +40,58 @@ SHELLCHECKED := .ci/run scripts/arm64 scripts/smoke packaging/check-libraries pa
 KHACTL_NODES ?= $(or $(KHACTL_WORKERS),2)
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
-help: ## list the targets
-	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 24
+##@ Getting started
 
-setup:
-	@scripts/setup
+help: ## list the targets
+	@sed -n 's/^##@ \(.*\)/\n\1/p; s/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
+
+lab-build:
+	@$(MAKE) $(SIDE_BY_SIDE) build node-binaries COMPILE_STAGE='scripts/stage build "compiling khad, khavip, khanode and khactl"'
+
+lab: lab-build ## start three hosts and two nodes, kill the VIP holder, the leader and a node, print the outage of the API and of a web application
+	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
+
+test: test-build ## unit, property and root tests, and a few clusters that go through the main capabilities (as root)
+	@scripts/test '$(QUICK) and (not binary(e2e) or $(MAIN))'
+
+##@ Developing
+
+setup: setup-build
+	@scripts/stage setup-tests "installing the tools for the tests" scripts/setup
 
 setup-build:
-	@scripts/setup build
+	@scripts/stage setup "installing the missing system packages" scripts/setup build
 
 rocksdb: setup-build
-	@scripts/rocksdb
+	@scripts/stage rocksdb "fetching RocksDB, or compiling it where micromamba is not installed (once)" scripts/rocksdb
 
 kube: setup-build ## fetch Kubernetes 1.34.3 and the newest etcd 3.5, as a bundle in the cache
-	@scripts/kube
+	@scripts/stage kube "fetching Kubernetes and etcd (once)" scripts/kube
+
+node-binaries: kube
+	@[ $(KHACTL_NODES) = 0 ] || scripts/stage nodes "fetching the kubelet, containerd and the images (once)" scripts/node-binaries
 
 # Naming a test, a small one, gives the dependencies the features that they have in the tests' build, so that neither build repeats the other.
 build: rocksdb ## compile khad, khavip, khanode and khactl
-	@echo "build: khad, khavip, khanode, khactl"
-	@$(ENV); cargo build --locked --workspace --bin khad --bin khavip --bin khanode --bin khactl --test root_realtime
+	@$(ENV); $(COMPILE_STAGE) cargo build --locked --workspace --bin khad --bin khavip --bin khanode --bin khactl --test root_realtime
 
-package: rocksdb ## build the release .deb, RPM and tarball into packages/ in the cache
-	@echo "package: compiling the release build (up to 30 minutes on two cores, the first time)"
-	@$(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl-node -p khactl --bins
-	@packaging/build
+cargo-config: rocksdb ## let plain cargo and editors use the cache's RocksDB and build directory, through .cargo/config.toml
+	@mkdir -p .cargo
+	@$(ENV); set -o noclobber; printf '[build]\ntarget-dir = %s\n\n[env]\nROCKSDB_LIB_DIR = %s\nROCKSDB_STATIC = "1"\n' \
+	  "$$(jq -n env.CARGO_TARGET_DIR)" "$$(jq -n env.ROCKSDB_LIB_DIR)" >.cargo/config.toml
 
-package-arm64: ## cross-compile the packages for arm64 into arm64/packages/ in the cache
-	@scripts/setup arm64
-	@scripts/arm64 package
+test-binaries: setup rocksdb
+	@$(ENV); $(NEXTEST) --exclude khactl-bench $(EVERY_TEST) --no-run
 
-test-arm64: build package-arm64 ## run three arm64 agents under qemu-user (as root)
-	@scripts/arm64 test
+test-build:
+	@$(MAKE) $(SIDE_BY_SIDE) test-binaries node-binaries
 
-lab: build kube ## start three hosts and two nodes, kill the VIP holder, the leader and a node, print the outage of the API and of a web application
-	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
+fix: rocksdb ## format the code, apply automatic lint fixes and regenerate docs/reference
+	@$(ENV); cargo clippy --fix --workspace --all-targets --allow-dirty --allow-staged
+	@$(ENV); cargo clippy --fix --workspace --test '*' --allow-dirty --allow-staged
+	@$(ENV); cargo fmt --all
 
-test-build: setup rocksdb kube
-	@$(ENV); $(NEXTEST) --exclude khactl-bench --no-run
-
-test: setup rocksdb kube ## unit, property and root tests, and the short end-to-end tests (as root)
-	@scripts/test '$(QUICK)'
-
-test-all: ## everything: test-long, test-bench, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
-	@scripts/parts $(foreach group,unit data lifecycle nodes cluster,'test-long GROUP=$(group)') test-bench test-upgrade test-rollout \
-	  $(foreach release,$(RELEASES),'test-releases RELEASES=$(release) BRIEF=1')
-
-test-long: setup rocksdb kube ## the tests of `make test` with repetitions and every variation, and Kubernetes 1.20
-	@scripts/setup browser
-	@scripts/browser setup
-	@scripts/oidc setup
-	@scripts/bmc setup
-	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test '$(IN_GROUP) and not ($(ROLLOUT) or $(UPGRADE))'
-
-test-bench: setup rocksdb ## unit tests of the benchmarks, which `make test` does not compile
-	@$(ENV); $(NEXTEST) --profile ci -E 'package(khactl-bench)'
-
-test-upgrade: setup rocksdb kube ## upgrade a cluster from each released khactl one host at a time, then downgrade it
-	@scripts/released
-	@scripts/test '$(UPGRADE)'
-
-test-rollout: setup rocksdb kube ## test the packages, the playbooks and the quick start on hosts with systemd
-	@scripts/released 7028f28
-	@scripts/test '$(ROLLOUT)'
+	@$(ENV); KHACTL_WRITE_REFERENCE=1 cargo test --locked --quiet --workspace --test documents -- reference
 
 lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their book, playbooks
 	@scripts/setup verify
@@ -103,6 +99,7 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@$(ENV); cargo fmt --all --check
 	@echo "lint: lints"
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
+	@$(ENV); cargo clippy --locked --workspace --test '*' -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
 	@scripts/python-lint scripts/bench-backup.py crates/lab/src/impair/delay.py tests/bmc/simulator.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,fencing join node node_settings routed) tests/conformance/*.py
 	@python3 -B tests/conformance/report_test.py --quiet
@@ -121,56 +118,57 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 
 verify: lint ## run lint and the tests that do not need root
 	@echo "verify: tests that do not need root"
-	@$(ENV); $(NEXTEST) --exclude khactl-bench --profile ci -E 'not $(PRIVILEGED)'
-
-fix: rocksdb ## format the code, apply automatic lint fixes and regenerate docs/reference
-	@$(ENV); cargo clippy --fix --workspace --all-targets --allow-dirty --allow-staged
-	@$(ENV); cargo fmt --all
-
-	@$(ENV); KHACTL_WRITE_REFERENCE=1 cargo test --locked --quiet --workspace --test documents -- reference
+	@$(ENV); $(NEXTEST) --exclude khactl-bench --profile ci --run-ignored all
 
 docs: setup ## build the documentation as a book into book/ in the cache
 	@scripts/setup docs
 	@scripts/book
 
-bench: build kube package bench-balancer ## benchmark the release build and its balancer against manually started components; writes docs/benchmarks
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench --into docs/benchmarks
-	@echo "bench: client impact of a killed API server; bench-failover covers all faults"
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" KHACTL_BENCH_ROUNDS="$${KHACTL_BENCH_ROUNDS:-5}" \
-	  scripts/bench khactl-bench-failover --contenders khactl-lan,khactl-fast \
-	  --only apiserver-killed,apiserver-killed-loopback --fresh --journal "$$KHACTL_CACHE/bench-failover/bench.jsonl"
+##@ Packaging
 
-bench-clients: build kube package ## compare the client impact of a lost host with keepalived and haproxy (about 40 minutes); writes docs/benchmarks
-	@scripts/setup failover
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover clients --into docs/benchmarks
+package: setup-build ## build the release .deb, RPM and tarball into packages/ in the cache
+	@scripts/rocksdb-source
+	@echo "package: compiling the release build (up to 30 minutes on two cores, the first time)"
+	@KHACTL_ROCKSDB=source $(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl-node -p khactl --bins
+	@packaging/build
 
-bench-failover: build kube package ## compare failover with keepalived and haproxy, twenty rounds per fault (about two hours); writes docs/benchmarks
-	@scripts/setup failover
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover --into docs/benchmarks
+package-arm64: ## cross-compile the packages for arm64 into arm64/packages/ in the cache
+	@scripts/setup arm64
+	@scripts/arm64 package
 
-bench-load: build kube package ## check that the VIP does not move under CPU load and disk stalls (ten minutes per profile)
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover load --into docs/benchmarks
+##@ Longer tests
 
-bench-balancer: build package ## compare the balancer's release build with haproxy (about five minutes); writes docs/benchmarks
-	@scripts/setup balancer
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-balancer --into docs/benchmarks
+test-e2e: test-build ## the other short end-to-end tests, which CI runs after `make test` (as root)
+	@scripts/test '$(QUICK) and binary(e2e) and not $(MAIN)'
 
-bench-backup: build kube package ## measure backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB against the manual procedure
-	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench-backup "$$mib"; done
+test-all: ## everything: test-long, test-bench, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
+	@scripts/parts $(foreach group,unit data lifecycle nodes cluster,'test-long GROUP=$(group)') test-bench test-upgrade test-rollout \
+	  $(foreach release,$(RELEASES),'test-releases RELEASES=$(release) BRIEF=1')
 
-bench-operations: build kube package ## measure what writers and watches notice of an etcd restart, a CA rotation and an upgrade, on kept and on new connections (twenty minutes)
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-operations
-
-bench-nodes: build kube package ## measure a node's join, its idle agent, a Pod's watch over a lost host, and 1,000 simulated node agents
+test-long: setup rocksdb kube ## the tests of `make test` and `make test-e2e` with repetitions and every variation, and Kubernetes 1.20
+	@scripts/setup browser
+	@scripts/browser setup
+	@scripts/oidc setup
 	@scripts/bmc setup
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-nodes
+	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test '$(IN_GROUP) and not ($(ROLLOUT) or $(UPGRADE))'
 
-bench-routed: setup build kube package ## measure a routed VIP's outage after a lost holder and in a handover, with and without BFD; writes docs/operating/routed.md
-	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover routed --into docs/operating/routed.md
+test-bench: setup rocksdb ## unit tests of the benchmarks, which `make test` does not compile
+	@$(ENV); $(NEXTEST) --profile ci -E 'package(khactl-bench)'
+
+test-upgrade: setup rocksdb kube ## upgrade a cluster from each released khactl one host at a time, then downgrade it
+	@scripts/released
+	@scripts/test '$(UPGRADE)'
+
+test-rollout: setup rocksdb kube ## test the packages, the playbooks and the quick start on hosts with systemd
+	@scripts/released 7028f28
+	@scripts/test '$(ROLLOUT)'
 
 test-releases: setup rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
 	  KHACTL_NODES=0 KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" scripts/test '$(ANY_RELEASE)'; done
+
+test-arm64: build package-arm64 ## run three arm64 agents under qemu-user (as root)
+	@scripts/arm64 test
 
 soak: build kube ## long-running tests: a thousand crashes, a kill at every step, every VIP fault twenty times
 	@scripts/released
@@ -207,3 +205,40 @@ machine-test-node: $(if $(KHACTL_PROGRAMS),,build) kube ## join a QEMU machine w
 vagrant-test: $(if $(KHACTL_PROGRAMS),,package) kube ## start three hosts with Vagrant (libvirt, or Docker without KVM), halt the VIP's holder and replace a host (as root)
 	@scripts/setup vagrant
 	@scripts/vagrant test
+
+##@ Benchmarks
+
+bench: build kube package bench-balancer ## benchmark the release build and its balancer against manually started components; writes docs/benchmarks
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench --into docs/benchmarks
+	@echo "bench: client impact of a killed API server; bench-failover covers all faults"
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" KHACTL_BENCH_ROUNDS="$${KHACTL_BENCH_ROUNDS:-5}" \
+	  scripts/bench khactl-bench-failover --contenders khactl-lan,khactl-fast \
+	  --only apiserver-killed,apiserver-killed-loopback --fresh --journal "$$KHACTL_CACHE/bench-failover/bench.jsonl"
+
+bench-clients: build kube package ## compare the client impact of a lost host with keepalived and haproxy (about 40 minutes); writes docs/benchmarks
+	@scripts/setup failover
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover clients --into docs/benchmarks
+
+bench-failover: build kube package ## compare failover with keepalived and haproxy, twenty rounds per fault (about two hours); writes docs/benchmarks
+	@scripts/setup failover
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover --into docs/benchmarks
+
+bench-load: build kube package ## check that the VIP does not move under CPU load and disk stalls (ten minutes per profile)
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover load --into docs/benchmarks
+
+bench-balancer: build package ## compare the balancer's release build with haproxy (about five minutes); writes docs/benchmarks
+	@scripts/setup balancer
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-balancer --into docs/benchmarks
+
+bench-backup: build kube package ## measure backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB against the manual procedure
+	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench-backup "$$mib"; done
+
+bench-operations: build kube package ## measure what writers and watches notice of an etcd restart, a CA rotation and an upgrade, on kept and on new connections (twenty minutes)
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-operations
+
+bench-nodes: build kube package ## measure a node's join, its idle agent, a Pod's watch over a lost host, and 1,000 simulated node agents
+	@scripts/bmc setup
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-nodes
+
+bench-routed: setup build kube package ## measure a routed VIP's outage after a lost holder and in a handover, with and without BFD; writes docs/operating/routed.md
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover routed --into docs/operating/routed.md

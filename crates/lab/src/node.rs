@@ -11,12 +11,12 @@
 mod bundle;
 pub(crate) mod cgroups;
 
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use khactl_sys::detach::detach;
+use sha2::{Digest, Sha256};
 
 use crate::error::{LabError, Result};
 use crate::layout::{HostLayout, Role};
@@ -64,10 +64,8 @@ impl NodeBinaries {
                 minor_min: MINOR_MIN,
             });
         }
-        // A changed recipe must not reuse the results of an older one.
-        let mut recipe = DefaultHasher::new();
-        FETCH.hash(&mut recipe);
-        let name = format!("{version}-{:016x}", recipe.finish());
+        // A changed recipe must not reuse the results of an older one. scripts/node-binaries computes the same name.
+        let name = format!("{version}-{}", hex::encode(&Sha256::digest(FETCH)[..8]));
         Ok(Self {
             version: version.to_owned(),
             dir: cache.join("nodes").join(name),

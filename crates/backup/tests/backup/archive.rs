@@ -90,6 +90,7 @@ fn round_trips_with_each_key_and_without_encryption() {
 }
 
 #[test]
+#[ignore = "downloads age; `make test` runs it"]
 fn the_standard_tools_open_an_archive() {
     let (tools, directory) = (tool("age"), tempfile::tempdir().unwrap());
     let shell = |script: &str| {

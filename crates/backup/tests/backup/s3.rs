@@ -32,6 +32,7 @@ async fn relayed(minio: &Minio, fault: Fault, faulty: usize, stall_ms: u64) -> (
 }
 
 #[tokio::test]
+#[ignore = "downloads MinIO; `make test` runs it"]
 async fn conda_s3_meets_the_contract() {
     let minio = Minio::start(false);
     let own = edited(&minio, |options| options.url += "c2");
@@ -49,6 +50,7 @@ async fn conda_s3_meets_the_contract() {
 }
 
 #[tokio::test]
+#[ignore = "downloads MinIO; `make test` runs it"]
 async fn conda_refusals_are_one_line_without_secrets() {
     let minio = Minio::start(false);
     let wrong = "aws_access_key_id=khactl-test\naws_secret_access_key=wrong-secret";
@@ -81,6 +83,7 @@ async fn conda_refusals_are_one_line_without_secrets() {
 }
 
 #[tokio::test]
+#[ignore = "downloads MinIO; `make test` runs it"]
 async fn conda_a_private_ca_must_be_configured() {
     let minio = Minio::start(true);
     let text = message(edited(&minio, |_| ()).clusters().await);
@@ -91,6 +94,7 @@ async fn conda_a_private_ca_must_be_configured() {
 }
 
 #[tokio::test]
+#[ignore = "downloads MinIO; `make test` runs it"]
 async fn conda_multipart_transfers_survive_broken_connections() {
     let (minio, bytes) = (Minio::start(false), noise(17 * MIB));
     let (_relay, broken) = relayed(&minio, Fault::BreakAfter(MIB), ALWAYS, 30_000).await;
@@ -106,6 +110,7 @@ async fn conda_multipart_transfers_survive_broken_connections() {
 }
 
 #[tokio::test]
+#[ignore = "downloads MinIO; `make test` runs it"]
 async fn conda_stalls_time_out_and_slow_transfers_do_not() {
     let (minio, bytes) = (Minio::start(false), noise(3 * MIB));
     let (path, direct) = (path(), edited(&minio, |_| ()));
@@ -131,6 +136,7 @@ async fn conda_stalls_time_out_and_slow_transfers_do_not() {
 }
 
 #[tokio::test]
+#[ignore = "downloads MinIO; `make test` runs it"]
 async fn conda_a_bucket_with_object_lock_is_written_and_pruned() {
     let minio = Minio::start(false);
     minio.create_locked_bucket();
@@ -144,6 +150,7 @@ async fn conda_a_bucket_with_object_lock_is_written_and_pruned() {
 }
 
 #[tokio::test]
+#[ignore = "downloads MinIO; `make test` runs it"]
 async fn conda_supervision_cancels_a_hung_upload_and_not_a_slow_one() {
     let (minio, bytes) = (Minio::start(false), noise(3 * MIB));
     let upload = async |fault| {
