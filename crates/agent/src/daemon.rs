@@ -36,8 +36,6 @@ pub fn main() -> anyhow::Result<()> {
     // Two threads, so that one can serve requests while the other blocks on disk I/O.
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
-        // An unoptimized build copies large futures on the stack. Only the pages in use take memory.
-        .thread_stack_size(8 << 20)
         .enable_all()
         .build()
         .context("starting the runtime")?
