@@ -19,27 +19,27 @@ fn backups_of_0_3_restore_to_a_chosen_second_across_the_upgrade() {
 
 #[test]
 fn backups_of_0_4_restore_and_that_version_opens_the_restored_cluster() {
-    let mixed = MixedCluster::boot("e2eoldbak4", 1, Version::V0_4);
+    let mixed = MixedCluster::boot("e2eoldbak4", 2, Version::V0_4);
     let cluster = &mixed.cluster;
     let share = Share::new(cluster);
     cluster.form_from(&(cluster.spec().yaml() + &share.spec("")));
     let first = write(cluster, 1);
     write(cluster, 2);
-    mixed.install("cp1", Version::Current);
-    cluster.lose_all_hosts("cp1");
+    mixed.install("cp2", Version::Current);
+    cluster.lose_all_hosts("cp2");
     let source = share.reading(&share.target());
     cluster.sh(
-        "cp1",
+        "cp2",
         &format!("khactl backup restore {source} --to-time {first} --yes"),
     );
     assert_eq!(cluster.config_maps("write-"), ["write-1"]);
 
     cluster.step("0.4.0 seals the restore's note again, and continues the backups");
-    mixed.install("cp1", Version::V0_4);
+    mixed.install("cp2", Version::V0_4);
     cluster.await_ready(1);
-    cluster.sh("cp1", "khactl certs rotate-ca sealing-key --yes");
+    cluster.sh("cp2", "khactl certs rotate-ca sealing-key --yes");
     write(cluster, 3);
-    cluster.sh("cp1", &format!("khactl backup verify {source}"));
+    cluster.sh("cp2", &format!("khactl backup verify {source}"));
 }
 
 fn restore_across_the_upgrade(name: &str, released: Version) {
