@@ -22,7 +22,8 @@ fn backups_of_0_4_restore_and_that_version_opens_the_restored_cluster() {
     let mixed = MixedCluster::boot("e2eoldbak4", 2, Version::V0_4);
     let cluster = &mixed.cluster;
     let share = Share::new(cluster);
-    cluster.form_from(&(cluster.spec().yaml() + &share.spec("")));
+    let copies = format!("with-copies: {{directory: {COPIES}, allHosts: true}}");
+    cluster.form_from(&(cluster.spec().yaml() + &share.spec(&copies)));
     let first = write(cluster, 1);
     write(cluster, 2);
     mixed.install("cp2", Version::Current);
@@ -38,7 +39,7 @@ fn backups_of_0_4_restore_and_that_version_opens_the_restored_cluster() {
     mixed.install("cp2", Version::V0_4);
     cluster.await_ready(1);
     cluster.sh("cp2", "khactl certs rotate-ca sealing-key --yes");
-    write(cluster, 3);
+    cluster.await_restorable("cp2", now_ms());
     cluster.sh("cp2", &format!("khactl backup verify {source}"));
 }
 
