@@ -23,7 +23,7 @@ const READER: &str = "Admin/Status Admin/Backends Admin/ReadJournal Backups/List
 const OPERATOR: &str = "Admin/Logs Admin/Restart Admin/TransferVip Admin/TransferLeader Admin/MoveEtcdLeader Admin/ListTokens Admin/RevokeToken Backups/Create \
     Backups/Drill Hosts/Reboot Hosts/SetMaintenance Keys/Encryption Keys/Renew Maintenance/Repair Maintenance/Defragment Maintenance/Disarm Monitoring/SupportFiles";
 const ROOT: &str = "Admin/Init Admin/Join Admin/Leave Admin/Recover Admin/Reset Admin/EndComponents Backups/Restore \
-    Backups/Rehearse Keys/InitWithCa Maintenance/CheckReset Maintenance/PlanImport";
+    Backups/Rehearse Keys/InitWithCa Maintenance/CheckRecovery Maintenance/CheckReset Maintenance/PlanImport";
 const FOR_USERS: [&str; 11] = [
     "Admin",
     "Backups",
