@@ -38,6 +38,8 @@ pub const NODE_FENCED: &str = "node-fenced";
 pub const FENCE_FAILED: &str = "fence-failed";
 /// A fenced node is back in service. The duration is that of the fence.
 pub const NODE_RETURNED: &str = "node-returned";
+/// An automatic action that has no kind of its own. The cause is its evidence.
+pub const AUTOMATION: &str = "automation";
 /// Audit: a call that needs more than the reader role.
 pub const CALL: &str = "call";
 /// Audit: a call that the user's role does not allow.
@@ -46,7 +48,7 @@ pub const DENIED: &str = "denied";
 pub const WRITE: &str = "write";
 
 /// Every kind.
-pub const KINDS: [&str; 21] = [
+pub const KINDS: [&str; 22] = [
     VIP_ACQUIRED,
     VIP_RELEASED,
     LEADER_ELECTED,
@@ -65,6 +67,7 @@ pub const KINDS: [&str; 21] = [
     NODE_FENCED,
     FENCE_FAILED,
     NODE_RETURNED,
+    AUTOMATION,
     CALL,
     DENIED,
     WRITE,
@@ -89,6 +92,9 @@ pub struct Event {
     pub actor: String,
     /// How long it took or lasted.
     pub duration_ms: Option<u64>,
+    /// The name of the automatic action, if it is one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub action: String,
 }
 
 impl Event {

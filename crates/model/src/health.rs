@@ -19,6 +19,8 @@ pub struct Observation {
     pub cpu: Option<Timing>,
     /// Readiness checks of its API server, which include a read from etcd. `None` while that server starts or stops.
     pub api: Option<Timing>,
+    /// `None`: khad runs no API server on this host, or is older.
+    pub demand: Option<Demand>,
     /// Work of khactl's own, such as a backup, loads the host.
     pub busy: bool,
     /// Its API server has just started, which takes all the CPU time that it gets.
@@ -38,6 +40,18 @@ pub struct Observation {
     /// `None`: it has no results, or an older agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<crate::nodes::NodeProbes>,
+}
+
+/// The work that an API server has done in the last few seconds, according to the kernel.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Demand {
+    /// 1,000 is one core.
+    pub cpu_ms_per_s: u64,
+    /// Read and written, on sockets and files.
+    pub bytes_per_s: u64,
+    /// It has done nothing at all for the last half second.
+    pub is_stalled: bool,
 }
 
 /// For how long each has been up without a break; 0 if it is not.

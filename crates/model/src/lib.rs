@@ -1,6 +1,7 @@
 //! The data model of khactl: the cluster spec, the replicated state, host reports and shared timing. No async, no IO, no clock: time is
 //! an argument.
 
+pub mod automation;
 pub mod carried_keys;
 pub mod command;
 pub mod component;

@@ -9,7 +9,6 @@
 mod fault;
 mod findings;
 mod marks;
-mod pacing;
 mod report;
 mod roles;
 mod samples;
@@ -20,9 +19,8 @@ use khactl_model::state::{ClusterState, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use fault::{Cause, ClientFault, LinkFault, Port, Slowness, Traffic};
+pub use fault::{Cause, ClientFault, LinkFault, Overload, Port, Slowness, Traffic};
 pub use marks::Mark;
-pub use pacing::Pacing;
 pub use report::describe;
 pub use roles::Handover;
 pub use samples::Samples;
@@ -43,6 +41,10 @@ pub type Observations = BTreeMap<u64, (Arc<Observation>, u64)>;
 pub struct Health {
     /// Roles and traffic move. Otherwise khactl only reports.
     pub acts: bool,
+    /// The operator has paused the automation. The assessment goes on, and the gate refuses its actions.
+    pub is_paused: bool,
+    /// The hosts whose API server is slow because of its clients. That is no fault of the host.
+    pub overloaded: BTreeMap<u64, Mark<Overload>>,
     /// The hosts that are much worse than the others.
     pub hosts: BTreeMap<u64, Mark<Cause>>,
     /// Those of them that are avoided: at most a minority, and never the last API server.
@@ -161,6 +163,8 @@ impl Health {
     pub fn none() -> &'static Self {
         static NONE: Health = Health {
             acts: false,
+            is_paused: false,
+            overloaded: BTreeMap::new(),
             hosts: BTreeMap::new(),
             impaired: BTreeSet::new(),
             slow: BTreeSet::new(),

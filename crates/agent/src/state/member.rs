@@ -1,9 +1,12 @@
 //! A running member, divided by subject. A function that needs only one part takes that part.
 
+use khactl_model::automation::{Action, Permit, Policy};
 use khactl_model::facts::HostReport;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::state::automation::Automation;
+use crate::time;
 use crate::state::backup::BackupView;
 use crate::state::cluster::Cluster;
 use crate::state::fences::Fences;
@@ -39,6 +42,7 @@ pub struct Member {
     pub backup: BackupView,
     /// Events, alerts and problems.
     pub monitoring: Monitoring,
+    pub automation: Automation,
     /// What this host has observed of the nodes while it leads.
     pub nodes: tokio::sync::watch::Sender<khactl_model::nodes::NodeFacts>,
 }
@@ -48,6 +52,7 @@ impl Member {
         Self {
             monitoring: Monitoring::load(&cluster.config),
             cluster: Arc::new(cluster),
+            automation: Automation::default(),
             views: Views::default(),
             wakeups: Wakeups::default(),
             fences: Fences::default(),
@@ -59,6 +64,30 @@ impl Member {
             backup: BackupView::default(),
             nodes: tokio::sync::watch::Sender::default(),
         }
+    }
+
+    /// When the pause of the automation ends, in milliseconds since the Unix epoch; `None` unless it is paused now.
+    pub fn paused_until_ms(&self) -> Option<i64> {
+        todo!()
+    }
+
+    pub fn policy(&self) -> Policy {
+        let is_paused = self.paused_until_ms().is_some();
+        match self.cluster.state().readable_spec() {
+            Some(spec) => Policy::new(&spec, is_paused),
+            None => Policy { is_paused, ..Policy::default() },
+        }
+    }
+
+    /// Asks the gate. `khactl automation` shows a refused action for as long as it is asked for every few seconds.
+    pub fn permit(&self, action: Action, subject: &str, evidence: &str) -> Option<Permit> {
+        let policy = self.policy();
+        self.automation.gate().permit(&policy, action, subject, evidence, time::boot_ms()).ok()
+    }
+
+    /// Records the event of an action that concerned `host`.
+    pub fn acted(&self, permit: Permit, host: &str, message: impl Into<String>) {
+        self.monitoring.record(permit.into_event(time::wall_ms(), host, message));
     }
 
     /// On the leader, records a report received at boot time `now_ms`. Returns the hosts whose API servers must get no new connections.

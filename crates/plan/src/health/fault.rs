@@ -1,5 +1,6 @@
 //! The kinds of fault, and the words for them.
 
+use khactl_model::health::Demand;
 use std::fmt;
 
 /// What makes a host worse than the others.
@@ -10,6 +11,14 @@ pub enum Cause {
     Disk(Slowness),
     Cpu(Slowness),
     ApiServer(Slowness),
+}
+
+/// The measurements of an API server that its clients keep busy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Overload {
+    /// How long a readiness check takes.
+    pub check_ms: u64,
+    pub demand: Demand,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
