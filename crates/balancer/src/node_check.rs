@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::backend::{Backend, Unready};
 use crate::check_history::Failure;
-use crate::config::{HealthConfig, NodeCheck};
+use crate::config::{BalancerConfig, HealthConfig, NodeCheck};
 
 /// Connects to the check's port. Returns the connection if a request must follow, and `None` if the check has passed.
 pub(crate) async fn reach(
@@ -46,4 +46,12 @@ pub(crate) fn declined(why: String) -> Unready {
         why,
         kind: Failure::Declined,
     }
+}
+
+/// Whether the clients of a failing backend may be reset because the one at `address` is healthy. A node without a ready Pod would only
+/// pass them back to the failing one.
+pub(crate) fn can_take_clients(config: &BalancerConfig, address: SocketAddr) -> bool {
+    let mut nodes = config.backends.iter();
+    config.nodes.is_none()
+        || (!config.keep_connections && nodes.any(|node| node.address == address && node.preferred))
 }

@@ -58,5 +58,5 @@ pub use replay::Replay;
 pub use slots::{
     RECORD_LEN, RecordBinding, SLOT_LEN, Stamp, decode_record, encode_slot, has_slept, slot_offset,
 };
-pub use timing::{Profile, T_MAX, Timing, TimingError};
+pub use timing::{Profile, RECLAIM, T_MAX, Timing, TimingError};
 pub use wire::{AUTHENTICATED_LEN, DATAGRAM_LEN, Datagram, MAC_LEN, WireError, decode, encode};

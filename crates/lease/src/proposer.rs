@@ -71,6 +71,10 @@ pub(crate) struct Proposer {
     penalty: u8,
     /// The earliest start time that this host's penalty allows.
     deferred_until: u64,
+    /// This host has lost the lease, and retries more often until then (P11).
+    reclaim_until: u64,
+    /// The expiry of the last lock for whose owner this host has waited (P11).
+    awaited_expiry: u64,
     phase: Phase,
     pub(crate) ballot: Ballot,
     pub(crate) highest_round: u64,
@@ -107,6 +111,8 @@ impl Proposer {
             fit: false,
             penalty: 0,
             deferred_until: 0,
+            reclaim_until: 0,
+            awaited_expiry: 0,
             phase: Phase::Idle,
             ballot: Ballot::NONE,
             highest_round: 0,

@@ -19,6 +19,9 @@ pub(crate) const QUIET_PERIOD: u64 = T_MAX + T_MAX * 2 * RHO_PERCENT / 100 + MS;
 /// The delay before a new epoch becomes the minimum epoch. Affects only liveness.
 pub(crate) const GRACE: u64 = 1_000 * MS;
 
+/// For how long a holder whose lease has expired is preferred (P11): an interruption of 5 s, and time to reacquire the lease.
+pub const RECLAIM: u64 = 8_000 * MS;
+
 /// The maximum jitter added to a start time, so that equally ranked hosts do not collide.
 pub(crate) const JITTER: u64 = 200_000;
 

@@ -48,6 +48,10 @@ const HOLD_OFF_MAX: Duration = Duration::from_mins(10);
 /// The interval for retrying failed steps and checking the lease thread.
 const TICK: Duration = Duration::from_secs(1);
 
+/// How long another host must have had a backend before a holder without one is unfit. The balancers share their backends, so a
+/// shorter difference only means that their checks run at different moments.
+const BACKEND_PATIENCE: Duration = Duration::from_secs(5);
+
 const NS_PER_MS: u64 = 1_000_000;
 
 /// The process's controller, which owns the balancer and the lease instance.
@@ -71,6 +75,10 @@ struct State {
     instance: Option<Instance>,
     /// Whether this host had the address at the last check.
     held: bool,
+    /// This host has lost the VIP, and keeps its clients' connections until then (`CLOCK_BOOTTIME`) in case it gets the VIP back.
+    clients_kept_until: Option<Duration>,
+    /// Runs while this host holds the VIP without a backend, and another host has one.
+    alone_without_backend: UnreachableTimer,
     /// When a host was last seen to hold the VIP, and which.
     last_holder: Option<(Duration, u64)>,
     takeover: Option<v1::VipTakeover>,
@@ -339,6 +347,9 @@ impl Control {
                 state.unguarded = Some(self.block_local_clients().await);
                 self.orphans.lost();
                 self.services.orphans.lost();
+                if state.clients_kept_until.take().is_some() {
+                    self.reset_clients(&instance);
+                }
                 self.stop_instance(instance).await;
                 state.held = false;
                 // An add failure does not apply to the new targets.
@@ -480,9 +491,6 @@ impl Control {
         let holding = state.instance.as_ref()?.observed().borrow().holding;
         self.follow_tenure(state, holding);
         let instance = state.instance.as_ref()?;
-        if state.held && !holding {
-            self.reset_clients(instance);
-        }
         if state.held != holding {
             let message = if holding {
                 "acquired the VIP"
@@ -509,7 +517,7 @@ impl Control {
         Some(VipError::LeaseEnded { reason })
     }
 
-    /// A host is fit if it has a healthy backend, carrier on every VIP interface, and a kernel that accepts the addresses. If it lacks
+    /// A host is fit if it has a healthy or busy backend, carrier on every VIP interface, and a kernel that accepts the addresses. If it lacks
     /// only a backend, it is a last resort: all health checks may be wrong at once, and then an unheld VIP would be the only outage.
     /// The same applies to lost uplinks, because BGP may use another interface than the default route.
     fn update_fitness(&self, state: &mut State) {
@@ -540,7 +548,13 @@ impl Control {
             }
             unfit.extend(state.add_failure.blocker(boottime()).map(str::to_owned));
         }
-        let has_backend = *self.balancer.any_healthy().borrow();
+        let any_healthy = *self.balancer.any_healthy().borrow();
+        let serves = any_healthy || self.balancer.status().backends.iter().any(|one| one.busy);
+        let is_alone = !serves && instance.status().has_able_successor;
+        let alone_for = state.alone_without_backend.update(is_alone, boottime());
+        // A move resets the Services' clients too, so the holder stays fit unless another host does better.
+        let has_clients = state.held || state.clients_kept_until.is_some();
+        let has_backend = serves || (has_clients && alone_for < BACKEND_PATIENCE);
         let has_uplink = !instance.gate().has_lost_uplinks();
         let fitness = match (unfit.is_empty(), has_backend && has_uplink) {
             (true, true) => Fitness::Able,

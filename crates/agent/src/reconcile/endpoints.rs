@@ -4,8 +4,15 @@
 use futures::future::join_all;
 use khactl_errors::chain;
 use khactl_host::etcd::KeyChange;
-use khactl_plan::failover::endpoints::{Condition, conditions, lease_prefix, may_withdraw};
+use khactl_model::automation::{Action, Permit};
+use khactl_model::facts::VipFact;
+use khactl_model::state::{ClusterState, Host};
+use khactl_plan::failover::endpoints::{
+    Condition, conditions, connect_timeout_ms, is_lost, lease_prefix, may_withdraw,
+};
+use khactl_proto::v1;
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +27,6 @@ use crate::state::etcd_client;
 use crate::state::member::Member;
 use crate::time;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// A write to a lost etcd leader blocks for 7 s, so the first attempts time out early. Each retry adds this much.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 /// By then the lease has expired by itself.
@@ -51,10 +57,26 @@ struct Outage {
     /// The earliest time of the next attempt.
     next_ms: u64,
     done: bool,
+    /// Kept from the deletion of the lease until its event is recorded.
+    permit: Option<Permit>,
+}
+
+/// The result of examining a suspect server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Suspicion {
+    /// It accepts connections.
+    Refuted,
+    /// The fault may be in this host's link to it.
+    Unconfirmed,
+    /// With the evidence.
+    Confirmed(&'static str),
 }
 
 struct Context<'a> {
+    member: &'a Member,
     cluster: &'a Cluster,
+    state: &'a ClusterState,
+    lease_ms: u32,
     lease_prefix: String,
     port: u16,
     conditions: &'a BTreeMap<IpAddr, Condition>,
@@ -103,7 +125,10 @@ async fn run(member: &Member) {
             }
             let port = spec.control_plane.api_server.port;
             let context = Context {
+                member,
                 cluster: &member.cluster,
+                state: &state,
+                lease_ms: spec.vip.lease_ms(),
                 lease_prefix,
                 port,
                 conditions: &conditions,
@@ -140,25 +165,44 @@ impl Context<'_> {
         if time::boot_ms() < outage.next_ms {
             return true;
         }
-        if self.conditions[&address] == Condition::Suspect && !outage.lease_deleted {
-            let connect = timeout(
-                CONNECT_TIMEOUT,
-                TcpStream::connect(SocketAddr::new(address, self.port)),
-            );
-            if matches!(connect.await, Ok(Ok(_))) {
-                outage.since_ms = time::boot_ms();
-                outage.next_ms = outage.since_ms + RECHECK_MS / 4;
-                return false;
+        let Some(host) = self
+            .state
+            .hosts
+            .values()
+            .find(|host| host.address == address)
+        else {
+            return false;
+        };
+        let evidence = match self.conditions[&address] {
+            Condition::Suspect if !outage.lease_deleted => match self.confirm(host).await {
+                Suspicion::Confirmed(evidence) => evidence.to_owned(),
+                doubt => {
+                    outage.since_ms = time::boot_ms();
+                    outage.next_ms = outage.since_ms + RECHECK_MS / 4;
+                    return doubt == Suspicion::Unconfirmed;
+                }
+            },
+            Condition::Draining => "it is being stopped or is not ready".to_owned(),
+            _ => {
+                let health = self.member.health.current();
+                let cause = health.active_cause(host.id);
+                cause.map_or_else(String::new, |cause| {
+                    cause.describe(&host.name, "the other hosts")
+                })
             }
-        }
+        };
         let limit = ATTEMPT_TIMEOUT * (1 + outage.failures);
         // A quick failure is not retried sooner than one that timed out.
         outage.next_ms = time::boot_ms() + u64::try_from(limit.as_millis()).unwrap_or(0);
-        let attempt = timeout(limit, self.withdraw(address, outage)).await;
+        let attempt = timeout(limit, self.withdraw(host, &evidence, outage)).await;
         match attempt.unwrap_or_else(|_| Err("timed out".to_owned())) {
             Ok(()) if outage.withdrawn || !outage.lease_deleted => outage.done = true,
             Ok(()) => {
                 tracing::info!(%address, "the API server is withdrawn from the kubernetes Service");
+                if let Some(permit) = outage.permit.take().filter(|_| !outage.is_repeated) {
+                    let message = "the API server was withdrawn from the kubernetes Service";
+                    self.member.acted(permit, &host.name, message);
+                }
                 (outage.withdrawn, outage.next_ms) = (true, time::boot_ms() + RECHECK_MS);
             }
             Err(error) => {
@@ -170,7 +214,58 @@ impl Context<'_> {
         !outage.done
     }
 
-    async fn withdraw(&self, address: IpAddr, outage: &mut Outage) -> Result<(), String> {
+    async fn confirm(&self, host: &Host) -> Suspicion {
+        let limit = Duration::from_millis(connect_timeout_ms(self.lease_ms).into());
+        let connect = TcpStream::connect(SocketAddr::new(host.address, self.port));
+        let is_refused = match timeout(limit, connect).await {
+            Ok(Ok(_)) => return Suspicion::Refuted,
+            Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
+            Err(_elapsed) => false,
+        };
+        let silent = self.member.views.silent_hosts.borrow().clone();
+        // The refusal of a silent host may come from a firewall on this link.
+        if is_refused && !silent.contains(&host.id) {
+            return Suspicion::Confirmed("it refuses connections");
+        }
+        let members = &self.state.lease.members;
+        let mut queries = Vec::new();
+        for other in self.state.hosts.values() {
+            let is_third = other.id != host.id && other.id != self.cluster.record.host_id;
+            if is_third && members.contains(&other.id) && !silent.contains(&other.id) {
+                queries.push(self.silence_ms(other, host.id, 2 * limit));
+            }
+        }
+        let silences_ms: Vec<u32> = join_all(queries).await.into_iter().flatten().collect();
+        if is_lost(&silences_ms, members.len(), self.lease_ms) {
+            Suspicion::Confirmed("a majority of the members cannot reach its host")
+        } else {
+            Suspicion::Unconfirmed
+        }
+    }
+
+    /// For how long the khavip of `asked` has received nothing from the suspect.
+    async fn silence_ms(&self, asked: &Host, suspect: u64, limit: Duration) -> Option<u32> {
+        let mut client = self.cluster.peer(asked.agent_address());
+        let answer = timeout(limit, client.vip_view(v1::VipViewRequest {}))
+            .await
+            .ok()?
+            .ok()?;
+        let fact: VipFact = serde_json::from_str(&answer.into_inner().json).ok()?;
+        let peer = fact
+            .measured
+            .peers
+            .iter()
+            .find(|peer| peer.host_id == suspect)?;
+        Some(peer.silent_ms)
+    }
+
+    async fn withdraw(
+        &self,
+        host: &Host,
+        evidence: &str,
+        outage: &mut Outage,
+    ) -> Result<(), String> {
+        let address = host.address;
         let own = self.cluster.host().map(|host| host.etcd_client_url());
         let etcd = etcd_client::connect(
             &self.cluster.config,
@@ -192,6 +287,10 @@ impl Context<'_> {
             if !allowed(&owners) {
                 return Err("too few other API servers have a lease".to_owned());
             }
+            let permit = self
+                .member
+                .permit(Action::WithdrawApiServer, &host.name, evidence);
+            outage.permit = Some(permit.ok_or("the gate refuses the withdrawal")?);
             let key = format!("{}{address}", self.lease_prefix).into_bytes();
             let deletion = KeyChange {
                 revision: 0,

@@ -2,6 +2,7 @@
 
 use super::{PROPOSES_MAX, Phase, Proposer, Round, Sent, Step};
 use crate::answers::Answers;
+use crate::timing::RECLAIM;
 use crate::{Ballot, Message, NackReason, T_MAX, Timing};
 
 impl Proposer {
@@ -85,11 +86,28 @@ impl Proposer {
         }
         self.phase = Phase::Probe(round);
         if round.answers.won() {
+            if let Some(expiry) = self.interrupted_lock(step, round.sent) {
+                self.awaited_expiry = expiry;
+                self.phase = Phase::Idle;
+                self.next_try = step.now + self.lease() / 2 + self.jitter;
+                return;
+            }
             self.query_first = false;
             self.prepare(step);
         } else if round.answers.lost() {
             self.give_up(step, round);
         }
+    }
+
+    /// P11: the expiry of another host's lock, if the lease has stayed free for much longer than a takeover needs. No quorum was in
+    /// contact then, so that host is probably alive and still has its clients' connections.
+    fn interrupted_lock(&self, step: &Step<'_>, asked: u64) -> Option<u64> {
+        let lock = step.acceptor.lock?;
+        let overdue = self.rank_delay(lock.ballot.host) + self.lease() / 4;
+        (lock.ballot.host != self.host
+            && lock.expiry != self.awaited_expiry
+            && (overdue..RECLAIM).contains(&asked.saturating_sub(lock.expiry)))
+        .then_some(lock.expiry)
     }
 
     pub(super) fn refused(

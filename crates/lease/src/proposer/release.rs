@@ -1,6 +1,7 @@
 //! Releases the lease, by these rules of docs/internals/lease.md: on expiry (P7), after an abandoned round (P8), and in a handover (P9).
 
 use super::{PROPOSES_MAX, Phase, Proposer, Round, Step};
+use crate::timing::RECLAIM;
 use crate::{Ballot, Message, Timing};
 
 impl Proposer {
@@ -84,6 +85,7 @@ impl Proposer {
         self.phase = Phase::Idle;
         self.query_first = true;
         self.redraw_jitter();
+        self.reclaim_until = step.now + RECLAIM;
         self.next_try = step.now + self.lease() / 2 + self.rank_delay(self.host);
     }
 
@@ -94,9 +96,10 @@ impl Proposer {
         self.phase = Phase::Idle;
         self.redraw_jitter();
         let slot = Timing::slot(self.round_trip());
-        let most = slot
-            .saturating_mul(1 << self.fails.min(20))
-            .min(self.lease());
+        // P11: the former holder must notice the end of an interruption while the others wait for it.
+        let reclaims = step.now < self.reclaim_until && !round.answers.quorum_responded();
+        let longest = self.lease() / if reclaims { 8 } else { 1 };
+        let most = slot.saturating_mul(1 << self.fails.min(20)).min(longest);
         self.fails = self.fails.saturating_add(1);
         let back_off = self.random.below(most);
         self.next_try = round.again_at.unwrap_or(step.now + back_off).max(step.now) + self.jitter;

@@ -181,3 +181,31 @@ fn p1_the_next_in_rank_lets_a_slow_first_one_propose_before_it_tries_itself() {
     assert_eq!(holder, 2);
     assert!(took <= 10 * MS, "seven ways and no duel: {took} ns");
 }
+
+fn interrupt(cluster: &mut Cluster, duration: u64) {
+    cluster.cut = vec![(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)];
+    cluster.run(duration);
+    assert_eq!(cluster.holder(), None);
+    cluster.cut = Vec::new();
+}
+
+#[test]
+fn p11_the_former_holder_gets_the_lease_back_after_an_interruption_of_all_hosts() {
+    let mut cluster = Cluster::with_a_holder();
+    cluster.step(1, Input::HandOver { successor: Some(3) });
+    cluster.run(2 * T);
+    for duration_ms in (350..=5_000).step_by(31) {
+        interrupt(&mut cluster, duration_ms * MS);
+        cluster.run(2 * T);
+        assert_eq!(cluster.holder(), Some(3), "after {duration_ms} ms");
+    }
+}
+
+#[test]
+fn p11_a_holder_that_died_in_the_interruption_is_awaited_only_once() {
+    let mut cluster = Cluster::with_a_holder();
+    cluster.host(1).lease = None;
+    interrupt(&mut cluster, 1_500 * MS);
+    let (_, took) = cluster.takeover_from(1);
+    assert!(took <= 2 * T, "{took} ns");
+}

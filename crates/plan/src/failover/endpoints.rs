@@ -2,7 +2,7 @@
 //!
 //! The API servers build its endpoints from leases in etcd, each of which its owner renews every 10 s. khactl withdraws a server once
 //! per outage, by deleting its lease first. One that is in fact alive adds itself again, and is then left alone, unless
-//! its host is impaired.
+//! its host has a fault that fails requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,18 +11,21 @@ use khactl_model::facts::VipFact;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
 
-use crate::health::Health;
+use crate::health::{Cause, Health, LinkFault, Slowness};
+
+/// A host whose probes take this long makes requests time out.
+const FAILING_US: u32 = 1_000_000;
 
 /// Why an API server may have to be withdrawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// It is healthy and not draining.
+    /// It is healthy or busy, and not draining.
     Serving,
     /// It is about to be stopped.
     Draining,
-    /// Its host is silent or it fails its health checks. It is withdrawn only if it accepts no connection either.
+    /// Its host is silent or it fails its health checks. It is withdrawn only if it refuses connections, or [`is_lost`].
     Suspect,
-    /// Its host is impaired. It is withdrawn whenever it has added itself again.
+    /// Its host is impaired by a fault that fails requests. It is withdrawn whenever it has added itself again.
     Impaired,
 }
 
@@ -50,14 +53,17 @@ pub fn conditions(
     // A bad link from this host says nothing about the way from the Pods.
     let avoided = health.avoided(state, own_id);
     let condition = |host: &Host| {
-        let healthy = vip.is_some_and(|vip| vip.backends.contains(&(host.name.clone(), true)));
+        let healthy = vip.is_some_and(|vip| {
+            vip.backends.contains(&(host.name.clone(), true)) || vip.busy.contains(&host.name)
+        });
+        let fails = health.active_cause(host.id).is_some_and(fails_requests);
         // khavip also drains a host that is shutting down or fails its readiness probe.
         let draining = host.removal.is_some()
             || state.is_drained(host.id)
             || (vip.is_some_and(|vip| vip.draining.contains(&host.name))
                 && !avoided.contains_key(&host.id));
         match () {
-            () if health.acts && health.impaired.contains(&host.id) => Condition::Impaired,
+            () if health.acts && fails => Condition::Impaired,
             () if silent.contains(&host.id) => Condition::Suspect,
             () if draining => Condition::Draining,
             () if healthy => Condition::Serving,
@@ -71,6 +77,35 @@ pub fn conditions(
     servers
         .map(|host| (host.address, condition(host)))
         .collect()
+}
+
+/// A live server adds itself again every 10 s, and each change makes every node rewrite its rules. Mere slowness does not justify that.
+fn fails_requests(cause: &Cause) -> bool {
+    match cause {
+        Cause::Network(LinkFault::Slow { median_us } | LinkFault::SlowEtcd { median_us }) => {
+            *median_us >= FAILING_US
+        }
+        Cause::Network(_) => true,
+        Cause::Disk(slowness) | Cause::Cpu(slowness) | Cause::ApiServer(slowness) => match slowness
+        {
+            Slowness::Stuck { .. } => true,
+            Slowness::Slow { median_us, .. } => *median_us >= FAILING_US,
+            Slowness::Stalls { .. } => false,
+        },
+    }
+}
+
+/// How long a suspect server gets to accept a connection.
+pub fn connect_timeout_ms(lease_ms: u32) -> u32 {
+    (lease_ms / 2).max(250)
+}
+
+/// Whether a majority of the lease's `members` has lost a host to which this one cannot connect. `silences_ms` says for how long each
+/// of the other members has received nothing from it.
+pub fn is_lost(silences_ms: &[u32], members: usize, lease_ms: u32) -> bool {
+    let needed_ms = lease_ms.max(250) + 250;
+    let votes = 1 + silences_ms.iter().filter(|ms| **ms >= needed_ms).count();
+    votes > members / 2
 }
 
 /// Whether a server that can take over its clients would remain listed without `address`. A draining server also waits until every
@@ -94,6 +129,29 @@ pub fn may_withdraw(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_cut_link_or_a_silence_within_the_lease_loses_no_host() {
+        assert!(is_lost(&[750], 3, 250));
+        assert!(!is_lost(&[200], 3, 60), "another member hears it");
+        assert!(!is_lost(&[], 3, 250), "this host is cut off");
+        assert!(!is_lost(&[900, 20, 20], 5, 250));
+        assert!(!is_lost(&[1_900], 3, 2_000));
+    }
+
+    #[test]
+    fn a_host_that_is_only_slower_stays_listed() {
+        let slow = |median_us| {
+            Cause::Disk(Slowness::Slow {
+                median_us,
+                usual_us: 1_000,
+            })
+        };
+        assert!(!fails_requests(&slow(200_000)));
+        assert!(fails_requests(&slow(2_000_000)));
+        assert!(fails_requests(&Cause::Disk(Slowness::Stuck { ms: 3_000 })));
+        assert!(fails_requests(&Cause::Network(LinkFault::Down)));
+    }
 
     #[test]
     fn the_last_serving_endpoint_is_never_withdrawn() {

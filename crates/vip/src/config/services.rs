@@ -103,13 +103,14 @@ fn balancer(pushed: &v1::VipServicePort) -> Result<BalancerConfig, VipError> {
         } else {
             Method::RoundRobin
         },
-        // New connections avoid a node after its first failure. These values decide when its open ones are reset: after about 3 s.
+        // New connections avoid a node after its first failure. Unanswered checks start twice a second, so its open connections
+        // survive 5 s of silence, and are reset after 6 to 7 s.
         health: HealthConfig {
             path: "/healthz".to_owned(),
             period: Duration::from_secs(1),
             timeout: Duration::from_secs(1),
             rise: 1,
-            fall: 4,
+            fall: 11,
             ..HealthConfig::default()
         },
         backends,
@@ -118,6 +119,7 @@ fn balancer(pushed: &v1::VipServicePort) -> Result<BalancerConfig, VipError> {
             0 => NodeCheck::Reachable(REACHABLE_PORT),
             number => NodeCheck::Http(port("services.ports", number)?),
         }),
+        keep_connections: pushed.keep_connections,
         allowed: ranges.map(network).collect::<Result<_, _>>()?,
         ..BalancerConfig::default()
     })

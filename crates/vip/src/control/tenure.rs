@@ -1,5 +1,8 @@
-//! Notices when this host acquires or loses the VIP, and records from whom it took it.
+//! Notices when this host acquires or loses the VIP, records from whom it took it, and closes the connections of a VIP that stays lost.
 
+use std::time::Duration;
+
+use khactl_lease::RECLAIM;
 use khactl_proto::v1;
 use khactl_sys::clock::boottime;
 
@@ -44,9 +47,15 @@ impl Control {
         } else if state.held && !holding {
             self.orphans.lost();
             self.services.orphans.lost();
+            state.clients_kept_until = Some(boottime() + Duration::from_nanos(RECLAIM));
         }
         // A host's acceptor names the host itself as soon as it tries to acquire the lease.
         let other = status.holder.filter(|holder| *holder != host_id);
+        // The closed gate drops every reset, so waiting delays no client: a new holder resets them with its probes.
+        let is_decided = |until: &mut Duration| holding || other.is_some() || boottime() >= *until;
+        if state.clients_kept_until.take_if(is_decided).is_some() && !holding {
+            self.reset_clients(instance);
+        }
         if let Some(holder) = holding.then_some(host_id).or(other) {
             state.last_holder = Some((boottime(), holder));
         }

@@ -237,11 +237,11 @@ fn the_vip_is_held_even_if_no_host_has_a_healthy_backend() {
         }
         host.push_config(config);
     }
-    until("all are unfit", || {
+    until("only the holder stays fit", || {
         network
             .hosts
             .iter()
-            .all(|host| !host.status().lease.expect("lease").fit)
+            .all(|host| host.status().lease.expect("lease").fit == (host.id == first))
     });
     assert_eq!(holder(&network), first);
     // All health checks may be wrong while the API servers work, so the VIP must still fail over.
