@@ -42,7 +42,9 @@ pub use lab::{
 };
 pub use maintenance::{DefragArgs, EtcdCommand, RepairArgs};
 pub use manifests::{ManifestsCommand, ManifestsInput, ManifestsOptions};
-pub use monitoring::{DashboardArgs, EventsArgs, SupportBundleArgs, UserCommand};
+pub use monitoring::{
+    AutomationCommand, DashboardArgs, EventsArgs, SupportBundleArgs, UserCommand,
+};
 pub use new_spec::{ConfigInitArgs, NewSpecArgs, Vip, requested_minor};
 pub use node_list::{CheckFencingArgs, FenceArgs, NodeCommand};
 pub use node_move::NodeMoveArgs;
@@ -194,6 +196,11 @@ pub enum Command {
     Logs(LogsArgs),
     /// Show the history of failovers, restarts, repairs and changes
     Events(EventsArgs),
+    /// Show which automatic actions are on, were taken lately or are held back; or pause them
+    Automation {
+        #[command(subcommand)]
+        command: Option<AutomationCommand>,
+    },
     /// Serve a read-only status page on this machine's loopback
     Dashboard(DashboardArgs),
     /// Collect the status, events, spec and logs of all hosts, without secrets

@@ -1,6 +1,7 @@
 //! Checks the documentation against the code: error codes, command lines, links, paths and the generated reference. No documented
 //! command is executed.
 
+mod automation;
 mod codes;
 mod printed_paths;
 mod reference;

@@ -198,12 +198,15 @@ fn describe(command: &Command, parent: &str, page: &mut String) {
         .map(ToString::to_string)
         .unwrap_or_default();
     let about = about.trim_end_matches('.');
-    if command.has_subcommands() {
-        for subcommand in command.get_subcommands() {
-            describe(subcommand, &name, page);
-        }
-        return;
+    if !command.is_subcommand_required_set() {
+        describe_usage(command, &name, about, page);
     }
+    for subcommand in command.get_subcommands() {
+        describe(subcommand, &name, page);
+    }
+}
+
+fn describe_usage(command: &Command, name: &str, about: &str, page: &mut String) {
     let usage = command.clone().render_usage().to_string();
     let _ = write!(page, "\n## {name}\n\n{about}.\n\n```text\n{usage}\n```\n\n");
     let own: Vec<_> = visible_arguments(command)

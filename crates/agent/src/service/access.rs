@@ -36,6 +36,7 @@ fn required(call: &str) -> Option<Level> {
         | "Admin/Backends"
         | "Admin/ReadJournal"
         | "Backups/List"
+        | "Monitoring/Automation"
         | "Monitoring/Events"
         | "Users/OidcKubeconfig" => Level::Role(Reader),
         "Admin/Logs"
@@ -54,6 +55,8 @@ fn required(call: &str) -> Option<Level> {
         | "Maintenance/Repair"
         | "Maintenance/Defragment"
         | "Maintenance/Disarm"
+        | "Monitoring/PauseAutomation"
+        | "Monitoring/ResumeAutomation"
         | "Monitoring/SupportFiles" => Level::Role(Operator),
         "Admin/Preflight"
         | "Admin/Remove"

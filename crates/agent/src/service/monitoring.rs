@@ -1,7 +1,8 @@
-//! Events, logs and support bundles.
+//! Events, logs, support bundles and the automation.
 
 use futures::StreamExt;
 use khactl_errors::codes;
+use khactl_model::automation::Overview;
 use khactl_model::event::{self, Event};
 use khactl_model::state::UserRole;
 use khactl_proto::v1::{self, monitoring_server};
@@ -10,6 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::access::{self, Level};
 use super::admin::AdminService;
+use super::automation;
 use crate::error::AgentError;
 use crate::net::Caller;
 use crate::state::agent::Agent;
@@ -33,6 +35,38 @@ impl monitoring_server::Monitoring for AdminService {
         Ok(Response::new(v1::EventsResponse { json }))
     }
 
+    async fn automation(
+        &self,
+        request: Request<v1::AutomationRequest>,
+    ) -> Result<Response<v1::AutomationResponse>, Status> {
+        let member = self.member("show the automation")?;
+        let overview = Box::pin(automation::show(&member)).await;
+        Ok(self.automation_response(&request, &overview))
+    }
+
+    async fn pause_automation(
+        &self,
+        request: Request<v1::PauseAutomationRequest>,
+    ) -> Result<Response<v1::AutomationResponse>, Status> {
+        let (member, actor) = (self.member("pause the automation")?, self.actor(&request));
+        let overview = Box::pin(automation::pause(
+            &member,
+            &actor,
+            request.get_ref().duration_ms,
+        ))
+        .await?;
+        Ok(self.automation_response(&request, &overview))
+    }
+
+    async fn resume_automation(
+        &self,
+        request: Request<v1::AutomationRequest>,
+    ) -> Result<Response<v1::AutomationResponse>, Status> {
+        let (member, actor) = (self.member("resume the automation")?, self.actor(&request));
+        let overview = Box::pin(automation::resume(&member, &actor)).await;
+        Ok(self.automation_response(&request, &overview))
+    }
+
     async fn support_files(
         &self,
         _request: Request<v1::SupportFilesRequest>,
@@ -44,6 +78,17 @@ impl monitoring_server::Monitoring for AdminService {
 }
 
 impl AdminService {
+    fn automation_response<T>(
+        &self,
+        request: &Request<T>,
+        overview: &Overview,
+    ) -> Response<v1::AutomationResponse> {
+        let json = serde_json::to_string(overview).expect("it has only text keys");
+        Response::new(v1::AutomationResponse {
+            json: self.redacted_json(request, json),
+        })
+    }
+
     /// A component's log on this host or another one.
     pub(super) async fn log_stream(
         &self,

@@ -457,6 +457,18 @@ impl Peer for PeerService {
         }))
     }
 
+    async fn sync_automation(
+        &self,
+        request: Request<v1::SyncAutomationRequest>,
+    ) -> Result<Response<v1::SyncAutomationResponse>, Status> {
+        self.caller(&request)?;
+        let sent = serde_json::from_str(&request.get_ref().json)
+            .map_err(|error| Status::invalid_argument(format!("invalid pause: {error}")))?;
+        let answer = super::automation::sync(&self.member, &sent).await;
+        let json = serde_json::to_string(&answer).expect("it has only text keys");
+        Ok(Response::new(v1::SyncAutomationResponse { json }))
+    }
+
     async fn announce_address(
         &self,
         request: Request<v1::AnnounceAddressRequest>,

@@ -1,12 +1,12 @@
 //! A running member, divided by subject. A function that needs only one part takes that part.
 
-use khactl_model::automation::{Action, Permit, Policy};
-use khactl_model::facts::HostReport;
+use khactl_errors::codes;
+use khactl_model::automation::{Action, Pause, Permit, Policy};
+use khactl_model::facts::{HostReport, Problem};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::state::automation::Automation;
-use crate::time;
 use crate::state::backup::BackupView;
 use crate::state::cluster::Cluster;
 use crate::state::fences::Fences;
@@ -18,6 +18,7 @@ use crate::state::unready::Unready;
 use crate::state::views::Views;
 use crate::state::wakeups::Wakeups;
 use crate::state::workloads::Workloads;
+use crate::time;
 
 /// The in-memory state of an agent whose host belongs to a cluster.
 #[derive(Debug)]
@@ -51,8 +52,8 @@ impl Member {
     pub fn new(cluster: Cluster) -> Self {
         Self {
             monitoring: Monitoring::load(&cluster.config),
+            automation: Automation::load(&cluster.config),
             cluster: Arc::new(cluster),
-            automation: Automation::default(),
             views: Views::default(),
             wakeups: Wakeups::default(),
             fences: Fences::default(),
@@ -68,26 +69,62 @@ impl Member {
 
     /// When the pause of the automation ends, in milliseconds since the Unix epoch; `None` unless it is paused now.
     pub fn paused_until_ms(&self) -> Option<i64> {
-        todo!()
+        self.automation.pause.borrow().until_ms(time::wall_ms())
+    }
+
+    /// Applies a pause or resume, unless this host knows a newer one.
+    pub fn adopt_pause(&self, pause: &Pause) {
+        let adopt = |known: &mut Pause| known.adopt(pause, time::wall_ms());
+        if self.automation.pause.send_if_modified(adopt) {
+            self.wakeups.pause_changed();
+        }
+    }
+
+    /// Whether the cluster state has the newest pause or resume that this host knows.
+    pub fn is_pause_replicated(&self) -> bool {
+        !self
+            .automation
+            .newest()
+            .is_newer_than(&self.cluster.state().note())
+    }
+
+    /// What `khactl status` says during a pause.
+    pub fn pause_advisory(&self) -> Option<Problem> {
+        let until = time::utc_text(self.paused_until_ms()?);
+        let actor = self.automation.newest().actor;
+        Some(Problem {
+            code: codes::AUTOMATION_PAUSED.to_owned(),
+            host: String::new(),
+            subject: String::new(),
+            text: format!("{actor} has paused the automation until {until}"),
+            advice: "`khactl automation` shows what is held back, and `khactl automation resume` ends the pause".to_owned(),
+        })
     }
 
     pub fn policy(&self) -> Policy {
         let is_paused = self.paused_until_ms().is_some();
         match self.cluster.state().readable_spec() {
             Some(spec) => Policy::new(&spec, is_paused),
-            None => Policy { is_paused, ..Policy::default() },
+            None => Policy {
+                is_paused,
+                ..Policy::default()
+            },
         }
     }
 
     /// Asks the gate. `khactl automation` shows a refused action for as long as it is asked for every few seconds.
     pub fn permit(&self, action: Action, subject: &str, evidence: &str) -> Option<Permit> {
         let policy = self.policy();
-        self.automation.gate().permit(&policy, action, subject, evidence, time::boot_ms()).ok()
+        self.automation
+            .gate()
+            .permit(&policy, action, subject, evidence, time::boot_ms())
+            .ok()
     }
 
     /// Records the event of an action that concerned `host`.
     pub fn acted(&self, permit: Permit, host: &str, message: impl Into<String>) {
-        self.monitoring.record(permit.into_event(time::wall_ms(), host, message));
+        self.monitoring
+            .record(permit.into_event(time::wall_ms(), host, message));
     }
 
     /// On the leader, records a report received at boot time `now_ms`. Returns the hosts whose API servers must get no new connections.

@@ -2,6 +2,7 @@
 
 use khactl_errors::chain;
 use khactl_host::files::{self, Attributes};
+use khactl_model::automation::Action;
 use khactl_model::event::Event;
 use khactl_model::state::ClusterState;
 use khactl_model::status::{ClusterStatus, Problem};
@@ -9,6 +10,7 @@ use khactl_plan::monitoring::alerts::Ledger;
 use khactl_plan::redact::{Redactor, without_quote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
@@ -23,6 +25,8 @@ pub(crate) const ALERTS_FILE: &str = "state/alerts.json";
 pub struct Monitoring {
     /// This host's history, oldest first.
     pub events: watch::Sender<Vec<Event>>,
+    /// How many events of each automatic action this khad has recorded.
+    pub actions: watch::Sender<BTreeMap<Action, u64>>,
     /// The alerts, or a copy of the sender's.
     pub alerts: watch::Sender<Ledger>,
     /// The status whose problems and measurements this host reports as metrics. Empty while the leader reports them.
@@ -40,6 +44,7 @@ impl Monitoring {
     pub fn load(config: &Config) -> Self {
         Self {
             events: watch::Sender::new(load(config, EVENTS_FILE)),
+            actions: watch::Sender::default(),
             alerts: watch::Sender::new(load(config, ALERTS_FILE)),
             status: watch::Sender::default(),
             undelivered: watch::Sender::default(),
@@ -53,6 +58,13 @@ impl Monitoring {
         for text in [&mut event.message, &mut event.cause] {
             let end = without_quote(text).len();
             text.truncate(end);
+        }
+        if let Some(action) = Action::ALL
+            .iter()
+            .find(|action| action.rule().name == event.action)
+        {
+            self.actions
+                .send_modify(|counts| *counts.entry(*action).or_default() += 1);
         }
         self.events
             .send_modify(|history| khactl_plan::monitoring::events::append(history, event));
@@ -70,7 +82,7 @@ impl Monitoring {
 }
 
 /// A damaged file must not keep khad from starting.
-fn load<T: DeserializeOwned + Default>(config: &Config, file: &str) -> T {
+pub(super) fn load<T: DeserializeOwned + Default>(config: &Config, file: &str) -> T {
     let Ok(bytes) = std::fs::read(config.data(file)) else {
         return T::default();
     };

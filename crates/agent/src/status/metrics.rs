@@ -1,5 +1,6 @@
 //! Collects this host's metrics from what the loops have last seen. Only khavip is asked, so a scrape needs no quorum and no disk.
 
+use khactl_model::automation::Action;
 use khactl_model::command::OperationKind;
 use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
 use khactl_model::facts::{ComponentState, HostReport};
@@ -114,6 +115,7 @@ pub(crate) fn render(
         let state = member.cluster.state();
         agent(&mut out, member, &state);
         operations(&mut out, &state);
+        automation(&mut out, member);
         if let Some(report) = &member.views.host.borrow().report {
             host(&mut out, report);
         }
@@ -172,6 +174,19 @@ fn agent(out: &mut Samples, member: &Member, state: &ClusterState) {
             let name = format!("{}-ca", key.name.trim_end_matches("-ca"));
             out.with(m::CERTIFICATE_EXPIRY, &[&name], float(not_after_s));
         }
+    }
+}
+
+fn automation(out: &mut Samples, member: &Member) {
+    out.set(m::AUTOMATION_PAUSED, member.paused_until_ms().is_some());
+    let counts = member.monitoring.actions.borrow();
+    // Each series starts at 0, or `increase` would miss the first action.
+    for action in Action::ALL
+        .iter()
+        .filter(|action| action.rule().event.is_some())
+    {
+        let count = counts.get(action).copied().unwrap_or(0);
+        out.with(m::AUTOMATION_ACTIONS, &[action.rule().name], float(count));
     }
 }
 

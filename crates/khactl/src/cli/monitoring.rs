@@ -1,4 +1,4 @@
-//! Arguments of `events`, `dashboard`, `support-bundle` and `user`.
+//! Arguments of `events`, `automation`, `dashboard`, `support-bundle` and `user`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,6 +28,19 @@ pub struct EventsArgs {
     /// Show only the newest events; 0 shows all [default: 100 without --since]
     #[arg(long, value_name = "N")]
     pub limit: Option<u32>,
+}
+
+/// `khactl automation`
+#[derive(Debug, Clone, Copy, Subcommand)]
+pub enum AutomationCommand {
+    /// Stop automatic moves, restarts, repairs and fencing; failover from a dead host continues
+    Pause {
+        /// How long the pause lasts from now, at most 24h
+        #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = timespan::parse)]
+        duration: Duration,
+    },
+    /// End the pause now
+    Resume,
 }
 
 /// `khactl dashboard`

@@ -2,6 +2,7 @@
 //! what happens to open connections and to the `kubernetes` Service.
 
 pub(crate) mod access;
+mod automation;
 mod dashboard;
 mod endpoints;
 mod prometheus;
@@ -192,10 +193,13 @@ fn a_lost_host_and_a_lost_quorum_reach_clients_and_every_kind_of_monitoring() {
         "the loss of a host and of the agents' quorum",
         MayFail::AT_FAILOVER,
     );
+    cluster.step("the automation is paused without a quorum");
+    automation::pause_alone(&cluster, third);
     cluster.step("both return");
     cluster.start_agent(second);
     cluster.lab().start(&lost).unwrap();
     cluster.await_ready(3);
+    automation::resume_after_return(&cluster, &lost);
     until("every alert is resolved", SOON, || {
         webhook.firing().is_empty().then_some(())
     });
@@ -239,6 +243,9 @@ fn a_lost_host_and_a_lost_quorum_reach_clients_and_every_kind_of_monitoring() {
 
     cluster.step("alerts by subject, through a change of leader");
     subjects::check(&cluster, &webhook);
+
+    cluster.step("a pause expires, and survives a restart of khad");
+    automation::check(&cluster);
 
     cluster.step("no role finds a secret that it may not read");
     secrets::check(&cluster, &spec);

@@ -1,0 +1,13 @@
+//! The codes of `khactl automation`.
+
+sections! {
+    "KHA474x: pausing the automation",
+    "See [Pausing automatic actions](operating/automation.md)." {
+        AUTOMATION_PAUSED = "KHA4740",
+            "Advisory: an operator has paused the automation. Failover from a dead host still works.",
+            "Wait until the pause ends, or run `khactl automation resume`.";
+        PAUSE_DURATION_INVALID = "KHA4741",
+            "A pause must last between 1 second and 24 hours.",
+            "Choose a duration in that range, and repeat the command to extend the pause.";
+    }
+}

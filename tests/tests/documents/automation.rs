@@ -1,0 +1,73 @@
+//! Generates docs/reference/automation.md from the table of automatic actions.
+
+use std::fmt::Write as _;
+
+use khactl_model::automation::{Action, InPause, Limit};
+
+use super::reference::check_or_write;
+
+const INTRODUCTION: &str = "\
+# Automatic actions
+
+This page lists everything that khactl does without a command, and is generated from the code. `khactl automation`
+[shows and pauses](../operating/automation.md) these actions.
+
+## Classes
+
+| Class | What an action of this class needs |
+|---|---|
+| steer | A suspicion, and a better place for the traffic |
+| move | A fault that affects the role, and a successor without that fault |
+| interrupt | A subject that makes no progress, or that is at fault while its peers are ready |
+| destroy | Two independent signs, a limit and a way back |
+| safety | Only its trigger. No switch and no pause stops it. |
+
+## Rules of a pause
+
+- Each member keeps the newest `pause` or `resume` in `/var/lib/khactl/state/pause.json`, and writes it to the cluster state when there is a quorum.
+- A command replaces every command that the members it reaches know, whatever their clocks show. Between commands on two sides of a partition, the clocks decide.
+- Each member ends the pause by its own clock. A pause from a host whose clock is ahead lasts only the requested time, counted from its arrival.
+- At feature level 0, the cluster state cannot store a pause. Repeat the command for a member that was unreachable.
+- Agents of version 0.4.0 and older do not pause. While one of them leads, `khactl status` does not show the pause.
+
+## Actions
+
+A switch is the field of [the spec](spec.md) that turns the action off. A limit in seconds applies to each acting host and subject.
+
+| Action | Class | Effect | In a pause | Switch | Limit | Event |
+|---|---|---|---|---|---|---|
+";
+
+#[test]
+fn automation_reference_is_current() {
+    let code = |text: &str| match text {
+        "" => "none".to_owned(),
+        _ => format!("`{}`", text.replace(", ", "`, `")),
+    };
+    let mut page = INTRODUCTION.to_owned();
+    for rule in Action::ALL.iter().map(|action| action.rule()) {
+        let in_pause = match rule.in_pause {
+            InPause::Stops => "stops",
+            InPause::Continues => "continues",
+        };
+        let limit = match rule.limit {
+            Limit::None => "none".to_owned(),
+            Limit::Every(s) => format!("once in {s} s"),
+            Limit::Doubling(first_s, max_s) => {
+                format!("a wait that doubles from {first_s} to {max_s} s")
+            }
+            Limit::AtMost(count, s) => format!("{count} times in {s} s"),
+            Limit::Own(text) => text.to_owned(),
+        };
+        let _ = writeln!(
+            page,
+            "| `{}` | {} | {} | {in_pause} | {} | {limit} | {} |",
+            rule.name,
+            rule.class.name(),
+            rule.summary,
+            code(rule.switch.setting()),
+            code(rule.event.unwrap_or_default()),
+        );
+    }
+    check_or_write("automation.md", &page);
+}
