@@ -1,7 +1,7 @@
 //! The check that a cluster serves: writers on new and on kept connections, watches, and a Service and DNS from each client Pod.
 
 mod api_clients;
-mod http2;
+pub(crate) mod http2;
 mod moves;
 pub(crate) mod pod_clients;
 mod summary;
@@ -155,6 +155,11 @@ impl<'a> Availability<'a> {
     /// Describes a writer of whose writes since a time more than a tenth failed, or at most half were faster than `slow`.
     pub fn impeded_since(&self, from_us: u64, slow: Duration) -> Option<String> {
         summary::impeded_since(&self.shared.histories(), from_us, slow)
+    }
+
+    /// How many requests of a node's client Pod have failed since a time, to the Service or to DNS, whichever is more.
+    pub fn pod_failures_since(&self, node: &str, from_us: u64) -> usize {
+        summary::failures_since(&self.shared.histories(), node, from_us)
     }
 
     /// Waits until every writer has been served for two seconds at about its usual speed. A slow host causes no gap, so [`MayFail`]

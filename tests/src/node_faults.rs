@@ -295,6 +295,9 @@ impl Cluster {
     fn node_problems(&self) -> Option<Vec<Problem>> {
         let mut problems = self.leaders_status()?.problems;
         problems.retain(|found| found.code.starts_with("KHA4"));
+        // Of the automation's codes, only KHA4730 to KHA4739 are about nodes.
+        problems
+            .retain(|found| !found.code.starts_with("KHA47") || found.code.starts_with("KHA473"));
         Some(problems)
     }
 }

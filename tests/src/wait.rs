@@ -21,7 +21,7 @@ pub fn until<T>(what: &str, within: Duration, found: impl FnMut() -> Option<T>) 
 }
 
 /// Polls until `found` returns a value; returns `None` after `within`.
-pub(crate) fn try_until<T>(within: Duration, mut found: impl FnMut() -> Option<T>) -> Option<T> {
+pub fn try_until<T>(within: Duration, mut found: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline_us = now_us().saturating_add(micros(within));
     loop {
         let began_us = now_us();

@@ -9,6 +9,7 @@
 //! It holds no state of its own: whether a host is on is read from the kernel, so that any
 //! process may work on any lab.
 
+mod cpu_cap;
 mod disk;
 mod reboot;
 mod stalls;

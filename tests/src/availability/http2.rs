@@ -33,14 +33,15 @@ struct State {
     kept: Option<Arc<Connection>>,
 }
 
-pub(super) struct Http2 {
+pub(crate) struct Http2 {
     kubeconfig: PathBuf,
+    reads_large_lists: bool,
     state: Mutex<State>,
 }
 
 /// A response. It keeps its connection open, also after the server has asked for a new one.
-pub(super) struct Answer {
-    pub(super) response: Response<RecvStream>,
+pub(crate) struct Answer {
+    pub(crate) response: Response<RecvStream>,
     unread: Vec<u8>,
     _connection: Arc<Connection>,
 }
@@ -49,17 +50,32 @@ impl Http2 {
     pub(super) fn new(kubeconfig: PathBuf) -> Self {
         Self {
             kubeconfig,
+            reads_large_lists: false,
             state: Mutex::default(),
         }
     }
 
-    pub(super) async fn send(&self, method: Method, path: &str, body: &str) -> Result<Answer> {
+    /// A client with the compression and the flow control windows of client-go.
+    pub(crate) fn for_large_lists(kubeconfig: PathBuf) -> Self {
+        Self {
+            reads_large_lists: true,
+            ..Self::new(kubeconfig)
+        }
+    }
+
+    pub(crate) async fn send(&self, method: Method, path: &str, body: &str) -> Result<Answer> {
+        let encoding = if self.reads_large_lists {
+            "gzip"
+        } else {
+            "identity"
+        };
         loop {
             let (connection, is_kept) = self.connection().await?;
             let request = Request::builder()
                 .method(method.clone())
                 .uri(format!("https://{}{path}", connection.server))
                 .header("content-type", "application/json")
+                .header("accept-encoding", encoding)
                 .body(())?;
             let ready = connection.requests.clone().ready().await;
             let (error, was_closed) =
@@ -129,7 +145,14 @@ impl Http2 {
         let stream = TcpStream::connect(server).await.context("connecting")?;
         stream.set_nodelay(true)?;
         let stream = TlsConnector::from(Arc::new(tls)).connect(server.ip().into(), stream);
-        let (requests, driver) = h2::client::handshake(stream.await.context("TLS")?).await?;
+        let stream = stream.await.context("TLS")?;
+        let mut builder = h2::client::Builder::new();
+        if self.reads_large_lists {
+            builder
+                .initial_window_size(4 << 20)
+                .initial_connection_window_size(1 << 30);
+        }
+        let (requests, driver) = builder.handshake::<_, Bytes>(stream).await?;
         let mut tasks = JoinSet::new();
         let driver = tasks.spawn(async { drop(driver.await) });
         let connection = Arc::new(Connection {
@@ -143,6 +166,15 @@ impl Http2 {
 }
 
 impl Answer {
+    /// Reads the body to its end.
+    pub(crate) async fn discard(&mut self) -> Result<()> {
+        let body = self.response.body_mut();
+        while let Some(data) = body.data().await {
+            body.flow_control().release_capacity(data?.len())?;
+        }
+        Ok(())
+    }
+
     /// The next line of the body. The API ends each object and each event with a line break.
     pub(super) async fn line(&mut self) -> Result<String> {
         loop {

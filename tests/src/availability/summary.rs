@@ -143,6 +143,20 @@ pub(super) fn impeded_since(histories: &[History], from_us: u64, slow: Duration)
     })
 }
 
+/// The most failures that one client of this subject has had since a time.
+pub(super) fn failures_since(histories: &[History], subject: &str, from_us: u64) -> usize {
+    let clients = histories
+        .iter()
+        .filter(|history| history.subject == subject);
+    let counts = clients.map(|history| {
+        let attempts = history.since(from_us).iter();
+        attempts
+            .filter(|attempt| matches!(attempt.outcome, Outcome::Failed(_)))
+            .count()
+    });
+    counts.max().unwrap_or_default()
+}
+
 /// Which writes may fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Requests {

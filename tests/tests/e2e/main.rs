@@ -3,6 +3,7 @@
 mod backup;
 mod bad_input;
 mod bundle;
+mod calm;
 mod clients;
 mod cluster;
 mod company_ca;

@@ -41,8 +41,7 @@ pub(crate) fn create(host: &HostLayout, state_dir: &Path) -> Result<String> {
     if Path::new(ROOT).join("cgroup.controllers").exists() {
         return Ok(String::new());
     }
-    let read = |path: &str| fs::read_to_string(path).map_err(LabError::file("read", path));
-    let parents = own_groups(&read("/proc/self/mountinfo")?, &read("/proc/self/cgroup")?);
+    let parents = read_own_groups()?;
     let mut lines = String::new();
     for (controllers, parent) in &parents {
         // Writing into a string does not fail.
@@ -67,6 +66,35 @@ pub(crate) fn create(host: &HostLayout, state_dir: &Path) -> Result<String> {
         }
     }
     Ok(lines)
+}
+
+/// Creates the cgroup v1 group for a host's CPU limit. It is removed with the lab.
+pub(crate) fn create_for_cap(host: &HostLayout, state_dir: &Path) -> Result<Option<PathBuf>> {
+    let Some(parent) = own_cpu_group()? else {
+        return Ok(None);
+    };
+    let name = format!("{}-cap", host.netns);
+    let record = state_dir.join(&name).with_extension(RECORD_EXTENSION);
+    let group = parent.join(name);
+    fs::write(&record, format!("cpu {}\n", group.display()))
+        .map_err(LabError::file("write", &record))?;
+    fs::create_dir_all(&group).map_err(LabError::file("make", &group))?;
+    Ok(Some(group))
+}
+
+/// The caller's group in the CPU hierarchy of cgroup v1.
+pub(crate) fn own_cpu_group() -> Result<Option<PathBuf>> {
+    let mut groups = read_own_groups()?.into_iter();
+    let found = groups.find(|(controllers, _)| controllers.split(',').any(|name| name == "cpu"));
+    Ok(found.map(|(_, group)| group))
+}
+
+fn read_own_groups() -> Result<Vec<(String, PathBuf)>> {
+    let read = |path: &str| fs::read_to_string(path).map_err(LabError::file("read", path));
+    Ok(own_groups(
+        &read("/proc/self/mountinfo")?,
+        &read("/proc/self/cgroup")?,
+    ))
 }
 
 /// Removes the recorded groups of a host whose processes were killed.

@@ -2,18 +2,31 @@
 
 use std::time::Duration;
 
-use khactl_tests::{LONG, MayFail};
+use khactl_tests::{LONG, MayFail, SOON};
 
 use crate::schedule::{Command, Round};
 
+/// How many requests of a Pod may fail when another node is lost. Each takes a second. Plain Kubernetes fails about 30, but leaves
+/// no long gap, because every second request reaches the surviving replica.
+pub(crate) const FAILURES_AT_NODE_LOSS: usize = 10;
+
 /// `convergence` is the time that the cluster may take to become healthy after the faults.
 pub(crate) fn may_fail(round: &Round, convergence: Duration) -> MayFail {
+    if let Some((_, length)) = round.disturbance {
+        // The backoff of TCP's retransmissions can double an interruption.
+        return MayFail::outage(2 * length + MayFail::AT_FAILOVER.api_outage);
+    }
     let command = round.command.map(|(_, command)| command);
     let faults: Duration = round.waves.iter().map(|wave| wave.gap + wave.hold).sum();
     let until_converged = MayFail::outage(faults + convergence);
     match command {
-        // The node may have all replicas of CoreDNS.
-        _ if round.node_fault.is_some() || round.node_loss.is_some() => MayFail {
+        // The lost node's own client Pod runs until the fence, and starts before CoreDNS after the boot.
+        _ if round.node_loss.is_some() => MayFail {
+            pod_outage: SOON,
+            ..MayFail::AT_FAILOVER
+        },
+        // The node may have all replicas of CoreDNS, and some faults last until the status names them.
+        _ if round.node_fault.is_some() => MayFail {
             api_outage: MayFail::AT_FAILOVER.api_outage,
             ..MayFail::outage(LONG + convergence)
         },

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use khactl_lab::LabHost;
-use khactl_tests::{BundleCopy, Cluster, Fencing, NodeLoss, Running, SPEC, StatefulWriter};
+use khactl_tests::{
+    BundleCopy, Cluster, Fencing, NodeLoss, Running, SOON, SPEC, StatefulWriter, try_until,
+};
 use tempfile::TempDir;
 
 use crate::schedule::Command;
@@ -85,14 +87,51 @@ impl<'a> Operator<'a> {
         )
     }
 
-    /// Deploys a StatefulSet, loses its Pod's node, and boots the node once it is fenced.
-    pub(crate) fn survive_node_loss(&self, loss: NodeLoss) -> Result<()> {
+    /// Deploys a StatefulSet, loses its Pod's node, and boots the node once it is fenced. Returns its name.
+    pub(crate) fn survive_node_loss(&self, loss: NodeLoss) -> Result<String> {
         let fencing = self.fencing.as_ref().context("the nodes have no BMCs")?;
         // A recovery may have replaced a member's disk.
         fencing.configure("")?;
         let writer = StatefulWriter::deploy(self.cluster)?;
+        let node = writer.await_write()?.node;
         fencing.survive(&writer, loss)?;
-        writer.delete()
+        writer.delete()?;
+        Ok(node)
+    }
+
+    /// Brings CoreDNS onto two nodes, if there are two. An earlier fence or drain leaves all replicas on one.
+    pub(crate) fn spread_dns(&self) -> Result<()> {
+        let cluster = self.cluster;
+        if cluster.lab().nodes().len() < 2 {
+            return Ok(());
+        }
+        let kubectl = |line: &str| {
+            let words: Vec<&str> = line.split(' ').chain(["--namespace=kube-system"]).collect();
+            cluster.kubectl(&words).stdout
+        };
+        try_until(2 * SOON, || {
+            let listed =
+                kubectl("get endpointslices -l kubernetes.io/service-name=kube-dns -o=json");
+            let slices: serde_json::Value = serde_json::from_str(&listed).ok()?;
+            let replicas = slices["items"][0]["endpoints"].as_array()?;
+            if replicas.len() < 2
+                || replicas
+                    .iter()
+                    .any(|found| found["conditions"]["ready"].as_bool() != Some(true))
+            {
+                return None;
+            }
+            if replicas
+                .iter()
+                .any(|found| found["nodeName"] != replicas[0]["nodeName"])
+            {
+                return Some(());
+            }
+            let pod = replicas[0]["targetRef"]["name"].as_str()?;
+            kubectl(&format!("delete pod {pod} --timeout=30s"));
+            None
+        })
+        .context("CoreDNS does not run on two nodes")
     }
 
     /// Waits until the backup covers every write so far, and returns the revision of the last.

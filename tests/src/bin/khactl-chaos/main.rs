@@ -59,7 +59,7 @@ struct Arguments {
         long,
         value_name = "N",
         env = "KHACTL_CHAOS_NODES",
-        default_value_t = 1
+        default_value_t = 2
     )]
     nodes: usize,
     /// The time that the cluster may take to converge after a round

@@ -9,9 +9,9 @@ use khactl_lab::oracle::Oracle;
 use khactl_lab::{LabHost, Power, Role, VIP};
 use khactl_model::status::ClusterStatus;
 use khactl_sys::clock::boottime;
-use khactl_tests::{Availability, Cluster, Running, is_impairment};
+use khactl_tests::{Availability, Cluster, NodeLoss, Running, is_impairment};
 
-use crate::allowance::{has_healthy_majority, may_fail};
+use crate::allowance::{FAILURES_AT_NODE_LOSS, has_healthy_majority, may_fail};
 use crate::commands::Operator;
 use crate::disk::Disk;
 use crate::reads::Reads;
@@ -103,9 +103,18 @@ impl<'a> Run<'a> {
         }
         if let Some(loss) = round.node_loss {
             self.report.add(&format!("fenced nodes: {loss:?}"), 1);
-            self.operator
-                .survive_node_loss(loss)
+            self.lose_node(loss)
                 .with_context(|| format!("fencing after {loss:?}"))?;
+        }
+        if let Some((disturbance, length)) = round.disturbance {
+            self.report
+                .add(&format!("disturbances: {disturbance:?}"), 1);
+            let effects = disturbance.inflict(cluster, length)?;
+            let harm = disturbance.violations(length, effects).join("; ");
+            if !harm.is_empty() {
+                self.report
+                    .violation(format!("{disturbance:?} for {length:?}: {harm}"));
+            }
         }
         let command = round
             .command
@@ -206,6 +215,26 @@ impl<'a> Run<'a> {
             cluster.has_intact_canary("cp1"),
             "the backup holds corrupt data"
         );
+        Ok(())
+    }
+
+    /// Loses a node, and checks that the Service and DNS hardly fail on the others.
+    fn lose_node(&mut self, loss: NodeLoss) -> Result<()> {
+        self.operator.spread_dns()?;
+        let from_us = now_us();
+        let absent = self.operator.survive_node_loss(loss)?;
+        let clients = self.clients.as_ref().context("no clients")?;
+        let nodes = self.cluster.lab().nodes().iter().map(LabHost::name);
+        for node in nodes.filter(|node| *node != absent) {
+            let failures = clients.pod_failures_since(node, from_us);
+            let text = format!(
+                "{failures} requests of the Pod on {node} failed after {loss:?} of {absent}"
+            );
+            self.cluster.step(&format!("  {text}"));
+            if failures > FAILURES_AT_NODE_LOSS {
+                self.report.violation(text);
+            }
+        }
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use khactl_tests::{NodeFault, NodeLoss};
+use khactl_tests::{Disturbance, NodeFault, NodeLoss};
 
 /// A round's faults last from 1 s up to this, which is longer than every timeout that detects one.
 const HOLD_SECONDS_MAX: usize = 25;
@@ -12,6 +12,12 @@ const HOLD_SECONDS_MAX: usize = 25;
 const LONG_HOLD_SECONDS_MAX: usize = 60;
 /// A second fault strikes up to this long after the first has ended, while the host recovers.
 const GAP_SECONDS_MAX: usize = 12;
+/// The lengths of an interruption or a freeze. Most are so short that no process may be restarted.
+const INTERRUPTIONS_MS: [u64; 9] = [
+    500, 1_000, 1_500, 2_000, 3_000, 5_000, 8_000, 15_000, 30_000,
+];
+/// An overload or a shared fault lasts at least this long, so that liveness probes could fail.
+const SUSTAINED: Duration = Duration::from_secs(20);
 const COMPONENTS: [&str; 5] = [
     "etcd",
     "kube-apiserver",
@@ -67,10 +73,24 @@ pub(crate) enum Kind {
     NodeNetwork,
     /// The node of a StatefulSet's Pod loses power, is cut off or is suspended, until khactl fences it
     Fencing,
+    /// A greedy client, on API servers with little CPU time
+    Overload,
+    /// One member or all hosts lose the network for 0.5 to 30 s
+    Interruption,
+    /// One member or all are paused for 0.5 to 30 s
+    Freeze,
+    /// All members have a slow disk, a delay or no gateway
+    SharedFault,
 }
 
 impl Kind {
     pub(crate) const OF_NODES: [Self; 3] = [Self::NodeState, Self::NodeNetwork, Self::Fencing];
+    const DISTURBANCES: [Self; 4] = [
+        Self::Overload,
+        Self::Interruption,
+        Self::Freeze,
+        Self::SharedFault,
+    ];
 }
 
 /// What a host stores.
@@ -192,6 +212,8 @@ pub(crate) struct Round {
     pub(crate) node_fault: Option<(usize, NodeFault)>,
     /// It strikes the node of a StatefulSet's Pod, also in a round of its own.
     pub(crate) node_loss: Option<NodeLoss>,
+    /// With its length. It may strike all hosts, and has a round of its own.
+    pub(crate) disturbance: Option<(Disturbance, Duration)>,
 }
 
 /// The source of rounds. `dice(n)` returns a number below `n`.
@@ -204,11 +226,12 @@ pub(crate) struct Schedule<D> {
 
 impl<D: FnMut(usize) -> usize> Schedule<D> {
     pub(crate) fn next_round(&mut self) -> Round {
-        let of_nodes = self.enabled(&Kind::OF_NODES);
-        if of_nodes.is_empty() || (self.dice)(self.kinds.len()) >= of_nodes.len() {
-            return self.round_of_members(self.kinds.len() - of_nodes.len());
+        let mut alone = self.enabled(&Kind::OF_NODES);
+        alone.extend(self.enabled(&Kind::DISTURBANCES));
+        if alone.is_empty() || (self.dice)(self.kinds.len()) >= alone.len() {
+            return self.round_of_members(self.kinds.len() - alone.len());
         }
-        let fault = match self.pick(&of_nodes) {
+        let fault = match self.pick(&alone) {
             Kind::Fencing => {
                 return Round {
                     node_loss: Some(self.pick(&NodeLoss::ALL)),
@@ -216,7 +239,13 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
                 };
             }
             Kind::NodeState => self.pick(&NodeFault::OF_STATE),
-            _ => self.pick(&NodeFault::OF_NETWORK),
+            Kind::NodeNetwork => self.pick(&NodeFault::OF_NETWORK),
+            kind => {
+                return Round {
+                    disturbance: Some(self.disturbance(kind)),
+                    ..Round::default()
+                };
+            }
         };
         Round {
             node_fault: Some(((self.dice)(self.nodes), fault)),
@@ -224,7 +253,23 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
         }
     }
 
-    /// `kinds` is the number of selected kinds that concern members.
+    fn disturbance(&mut self, kind: Kind) -> (Disturbance, Duration) {
+        use khactl_lab::Fault::{Delay, LostGateway, SlowDisk};
+        let member = ((self.dice)(2) == 0).then(|| (self.dice)(self.hosts));
+        let brief = Duration::from_millis(self.pick(&INTERRUPTIONS_MS));
+        let sustained = SUSTAINED + self.seconds(HOLD_SECONDS_MAX);
+        match kind {
+            Kind::Interruption => (Disturbance::Interruption(member), brief),
+            Kind::Freeze => (Disturbance::Freeze(member), brief),
+            Kind::Overload => (Disturbance::Overload, sustained),
+            _ => {
+                let fault = self.pick(&[SlowDisk, Delay(80), LostGateway]);
+                (Disturbance::Shared(fault), sustained)
+            }
+        }
+    }
+
+    /// `kinds` is the number of selected kinds that it chooses from.
     fn round_of_members(&mut self, kinds: usize) -> Round {
         if self.kinds.contains(&Kind::Recovery) && (self.dice)(kinds) == 0 {
             let recovery = Recovery {
@@ -355,7 +400,11 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             | Kind::Recovery
             | Kind::NodeState
             | Kind::NodeNetwork
-            | Kind::Fencing => {
+            | Kind::Fencing
+            | Kind::Overload
+            | Kind::Interruption
+            | Kind::Freeze
+            | Kind::SharedFault => {
                 return None;
             }
         })
@@ -542,6 +591,19 @@ mod tests {
                 all.iter()
                     .all(|round| round.node_loss != Some(loss) || *round == alone)
             );
+        }
+    }
+
+    #[test]
+    fn interruptions_of_every_length_strike_one_host_and_all_in_rounds_of_their_own() {
+        let all = rounds(3, 3, &[Kind::Interruption, Kind::Command]);
+        for length in INTERRUPTIONS_MS.map(Duration::from_millis) {
+            for member in [None, Some(0)] {
+                assert!(all.contains(&Round {
+                    disturbance: Some((Disturbance::Interruption(member), length)),
+                    ..Round::default()
+                }));
+            }
         }
     }
 
