@@ -24,6 +24,7 @@ pub mod probe;
 pub mod process;
 mod procfs;
 pub mod reboot;
+pub mod resources;
 pub mod tcp_timeouts;
 pub mod tls;
 pub mod users;

@@ -106,6 +106,7 @@ struct Inner {
     slots: BTreeMap<ProcessName, Slot>,
     changes: watch::Sender<u64>,
     watchers: Mutex<JoinSet<()>>,
+    oom_kills: Mutex<oom::Kills>,
     /// Set at host shutdown to reject further starts.
     closed: AtomicBool,
 }
@@ -147,6 +148,7 @@ impl Processes {
             slots,
             changes: watch::Sender::new(0),
             watchers: Mutex::default(),
+            oom_kills: Mutex::default(),
             closed: AtomicBool::new(false),
         })))
     }
@@ -356,6 +358,16 @@ impl Processes {
         self.0.changes.send_modify(|count| *count += 1);
     }
 
+    /// Reads the kernel's count of OOM kills. Exits are attributed to the OOM killer only if this is called, every 15 s.
+    pub fn sample_oom_kills(&self) {
+        let mut kills = self
+            .0
+            .oom_kills
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        kills.sample(oom::count());
+    }
+
     /// Removes the components' cgroups if they are empty.
     pub async fn remove_cgroups(&self) {
         let launcher = self.0.launcher.clone();
@@ -552,6 +564,14 @@ impl Inner {
         }
     }
 
+    fn oom_kill(&self) -> Option<&'static str> {
+        let mut kills = self
+            .oom_kills
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        kills.attribute(oom::count()?)
+    }
+
     async fn exited(&self, name: ProcessName, reason: ExitReason) {
         let now = khactl_sys::clock::boottime();
         let Some(slot) = self.slots.get(&name) else {
@@ -568,6 +588,12 @@ impl Inner {
         };
         if let Some(mut record) = record {
             record.record_exit(&reason, asked_for, unproven == Some(record.pid), now);
+            if !asked_for && matches!(reason, ExitReason::Signal(9) | ExitReason::Unknown) {
+                record
+                    .unexpected_exits
+                    .last
+                    .push_str(self.oom_kill().unwrap_or_default());
+            }
             tracing::info!(component = %name, pid = record.pid, reason = %reason, asked_for, "ended");
             // Persist the exit before publishing it. Otherwise this write could overwrite the record of the next process.
             let (launcher, stored) = (self.launcher.clone(), record.clone());

@@ -89,6 +89,14 @@ struct PageMetadata {
 impl Api {
     /// A client for the current context of a kubeconfig. It ignores proxies, also those of the environment.
     pub async fn from_kubeconfig(yaml: &str) -> Result<Self, ApiError> {
+        Self::with_connect_timeout(yaml, None).await
+    }
+
+    /// Like `from_kubeconfig`. The timeout includes the TLS handshake; `None` is the default.
+    pub async fn with_connect_timeout(
+        yaml: &str,
+        timeout: Option<Duration>,
+    ) -> Result<Self, ApiError> {
         // The parser's error would quote the text, which holds a key.
         let mut file = Kubeconfig::from_yaml(yaml)
             .map_err(|_| ApiError::Invalid("the kubeconfig cannot be parsed".to_owned()))?;
@@ -102,7 +110,7 @@ impl Api {
             .map_err(|error| invalid(&error))?;
         config.proxy_url = None;
         config.default_retry = false;
-        config.connect_timeout = Some(CONNECT_TIMEOUT);
+        config.connect_timeout = Some(timeout.unwrap_or(CONNECT_TIMEOUT));
         let client = kube::Client::try_from(config).map_err(|error| invalid(&error))?;
         Ok(Self(client))
     }
@@ -243,7 +251,7 @@ impl Api {
         &self,
         method: Method,
         path: &str,
-        [accept, content_type]: [&str; 2],
+        headers: [&str; 2],
         body: Vec<u8>,
     ) -> Result<String, ApiError> {
         let timeout = if method == Method::GET {
@@ -251,6 +259,17 @@ impl Api {
         } else {
             WRITE_TIMEOUT
         };
+        self.send_within(timeout, method, path, headers, body).await
+    }
+
+    pub(crate) async fn send_within(
+        &self,
+        timeout: Duration,
+        method: Method,
+        path: &str,
+        [accept, content_type]: [&str; 2],
+        body: Vec<u8>,
+    ) -> Result<String, ApiError> {
         let request = http::Request::builder()
             .method(method)
             .uri(path)

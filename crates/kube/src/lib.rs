@@ -11,6 +11,7 @@ pub mod builtin;
 pub mod drain;
 pub mod endpoints;
 pub mod fencing;
+pub mod flow_control;
 pub mod health;
 pub mod load_balancer;
 pub mod managed_node;

@@ -1,6 +1,9 @@
 //! What `khactl status` shows. Scripts depend on these fields: they are extended, never
 //! changed.
 
+pub mod diagnosis;
+pub mod groups;
+
 use serde::{Deserialize, Serialize};
 
 pub use crate::facts::Problem;

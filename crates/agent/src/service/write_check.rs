@@ -11,7 +11,7 @@ use crate::pki::api_client::api;
 use crate::state::member::Member;
 
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// While a host is not ready the status has a problem anyway, and must not wait for an API server that hangs.
+/// While a host or its API is down, the status has a problem anyway, and must not wait for an API server that hangs.
 const TIMEOUT_IF_UNHEALTHY: Duration = Duration::from_millis(200);
 
 /// The status, with a problem if the API does not accept a write.
@@ -20,14 +20,7 @@ pub(super) async fn complete(member: &Member, json: String) -> String {
     let Some(mut status) = parsed.filter(|_| member.cluster.state().runs_etcd()) else {
         return json;
     };
-    let mut hosts = status["hosts"].as_array().into_iter().flatten();
-    let explained = hosts.any(|host| {
-        ["degraded", "silent", "unknown"]
-            .iter()
-            .any(|s| host["state"] == *s)
-    }) && status["problems"]
-        .as_array()
-        .is_some_and(|problems| !problems.is_empty());
+    let explained = explains_a_timeout(&status);
     let Ok(api) = api(member).await else {
         return json;
     };
@@ -70,4 +63,42 @@ pub(super) async fn complete(member: &Member, json: String) -> String {
         problems.insert(at, serde_json::json!(problem));
     }
     status.to_string()
+}
+
+/// Whether the status already reports a fault on the path of a write. The controller manager and the scheduler are not on that path.
+fn explains_a_timeout(status: &Value) -> bool {
+    let list = |name: &str| status[name].as_array().into_iter().flatten();
+    let is_down = |host: &Value| {
+        list("components").any(|component| {
+            component["host"] == host["name"]
+                && component["state"] != "ready"
+                && matches!(
+                    component["name"].as_str(),
+                    Some("etcd" | "kube-apiserver" | "khavip")
+                )
+        })
+    };
+    list("problems").next().is_some()
+        && list("hosts").any(|host| match host["state"].as_str() {
+            Some("silent" | "unknown") => true,
+            Some("degraded") => is_down(host),
+            _ => false,
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restarting_controller_does_not_explain_a_write_that_hangs() {
+        for (name, expected) in [("kube-scheduler", false), ("etcd", true)] {
+            let status = serde_json::json!({
+                "hosts": [{"name": "cp1", "state": "degraded"}],
+                "components": [{"host": "cp1", "name": name, "state": "starting"}],
+                "problems": [{}],
+            });
+            assert_eq!(explains_a_timeout(&status), expected, "{name}");
+        }
+    }
 }

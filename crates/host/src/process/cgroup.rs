@@ -151,6 +151,11 @@ pub(crate) fn remove_parent() {
     }
 }
 
+/// The memory events of all components together; `None` without the memory controller.
+pub(crate) fn memory_events() -> Option<String> {
+    fs::read_to_string(root()?.join(PARENT).join("memory.events")).ok()
+}
+
 fn root() -> Option<PathBuf> {
     unified(Path::new("/"))
 }

@@ -161,7 +161,7 @@ impl Record {
         let Some(exit) = ends.into_iter().flatten().find(killed) else {
             return false;
         };
-        if self.unexpected_exits.last == exit.how {
+        if self.unexpected_exits.last.starts_with(&exit.how) {
             FENCED.clone_into(&mut self.unexpected_exits.last);
         }
         FENCED.clone_into(&mut exit.how);

@@ -1,10 +1,12 @@
 //! Puts the assessment into the status: the measurements, and one problem for each cause.
 
+mod diagnosis;
+
 use khactl_errors::codes;
 use khactl_model::health::{HostMeasurements, LinkStatus, NetworkStatus, Timing};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
-use khactl_model::status::{ClusterStatus, Problem};
+use khactl_model::status::{ClusterStatus, Problem, groups};
 
 use super::fault::{Cause, ClientFault, LinkFault};
 use super::findings::late_percent;
@@ -90,6 +92,7 @@ pub fn describe(
         .chain(report.no_gateway())
         .collect();
     status.problems.extend(problems);
+    diagnosis::describe(status, health, state);
 }
 
 struct Report<'a> {
@@ -103,7 +106,12 @@ impl Report<'_> {
     fn host(&self, host_id: u64, mark: &Mark<Cause>) -> Option<Problem> {
         let host = self.state.host_by_id(host_id)?;
         let mut advice = mark.fault.advice(&host.name);
-        let done = if self.health.impaired.contains(&host_id) {
+        let is_avoided =
+            self.health.impaired.contains(&host_id) || self.health.slow.contains(&host_id);
+        let done = if is_avoided && self.health.acts && matches!(mark.fault, Cause::ApiServer(_)) {
+            "khactl sends new API connections to the other hosts, and moves no role for this fault"
+                .to_owned()
+        } else if self.health.impaired.contains(&host_id) {
             self.done(|| self.roles_of(host))
         } else if self.health.slow.contains(&host_id) {
             self.done(|| {
@@ -212,7 +220,9 @@ impl Report<'_> {
 
     /// What khactl did, or why it only reports.
     fn done(&self, moved: impl FnOnce() -> String) -> String {
-        if self.health.acts {
+        if self.health.is_paused {
+            "the automation is paused, so roles move only by hand until it resumes".to_owned()
+        } else if self.health.acts {
             moved()
         } else if self.state.feature_level < MOVES_LEVEL {
             format!(
@@ -275,11 +285,7 @@ impl Report<'_> {
 }
 
 fn ended<T>(mark: &Mark<T>) -> &'static str {
-    if mark.is_active {
-        ""
-    } else {
-        " (no longer measured; waiting for it to stay that way)"
-    }
+    if mark.is_active { "" } else { groups::ENDED }
 }
 
 fn network(health: &Health, state: &ClusterState) -> NetworkStatus {

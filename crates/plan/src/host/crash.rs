@@ -2,8 +2,9 @@
 
 use khactl_errors::codes;
 use khactl_model::component::ComponentName;
-use khactl_model::facts::{CrashFact, Facts, NOT_STARTED, UnexpectedExits};
+use khactl_model::facts::{CauseFact, CrashFact, Facts, NOT_STARTED, UnexpectedExits};
 use khactl_model::status::Problem;
+use khactl_model::status::diagnosis::OOM_KILLED;
 
 use crate::host::cause::probable_cause;
 use crate::host::cx::Cx;
@@ -26,11 +27,17 @@ pub fn crash_of(facts: &Facts, name: ComponentName) -> Option<CrashFact> {
     let last_lines = facts.last_lines.get(&name).filter(|_| ran);
     let last_lines = last_lines.cloned().unwrap_or_default();
     let port_owner = facts.strangers.get(&name).map(String::as_str);
+    let is_oom = process.unexpected_exits.last.ends_with(OOM_KILLED);
+    let killed = is_oom.then(|| CauseFact {
+        code: codes::CRASH_OUT_OF_MEMORY.to_owned(),
+        text: "the kernel's OOM killer ended it".to_owned(),
+        advice: "add memory to the host, or move other workloads off it; `journalctl -k` has the kernel's report".to_owned(),
+    });
     Some(CrashFact {
         how: exit.how.clone(),
         ends: process.quick_exits,
         looping: process.quick_exits >= CRASH_LOOP_EXITS,
-        cause: probable_cause(name, &exit.how, &last_lines, port_owner),
+        cause: killed.or_else(|| probable_cause(name, &exit.how, &last_lines, port_owner)),
         last_lines,
     })
 }

@@ -6,8 +6,11 @@ use khactl_model::status::Problem;
 /// A problem in one layer can cause problems in the later ones.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Layer {
+    /// An exhausted resource, or a fault that all hosts share.
+    Resource,
     /// A half-broken host or link can cause any other problem.
     Impairment,
+    Overload,
     Agent,
     Quorum,
     /// Disks, networks, certificates, etcd's data, and every code without another layer.
@@ -29,6 +32,8 @@ enum Layer {
 
 fn layer(problem: &Problem) -> Layer {
     match problem.code.as_str() {
+        codes::RESOURCE_EXHAUSTED | codes::SHARED_FAULT => Layer::Resource,
+        codes::API_OVERLOADED => Layer::Overload,
         codes::HOST_IMPAIRED | codes::LINK_IMPAIRED => Layer::Impairment,
         codes::AGENT_NOT_REPORTING
         | codes::HOST_REMOVED
@@ -97,6 +102,8 @@ mod tests {
     #[test]
     fn causes_precede_their_consequences() {
         let expected = [
+            (codes::SHARED_FAULT, "disk"),
+            (codes::API_OVERLOADED, ""),
             (codes::AGENT_NOT_REPORTING, ""),
             (codes::ETCD_DAMAGED, ""),
             (codes::CRASH_LOOP, "etcd"),

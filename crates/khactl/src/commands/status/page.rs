@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use khactl_errors::codes;
 use khactl_model::facts::{ComponentState, NOT_STARTED, UnexpectedExits};
-use khactl_model::status::{ClusterStatus, OperationStatus, Problem};
+use khactl_model::status::{ClusterStatus, OperationStatus, Problem, groups};
 
 use super::backup;
 use crate::commands::node_list;
@@ -283,12 +283,18 @@ fn problems(problems: &[Problem]) -> String {
     if problems.is_empty() {
         return "no problems".into();
     }
-    labelled("problem", problems)
+    let mut lines = Vec::new();
+    for (cause, effects) in groups::by_cause(problems) {
+        lines.push(labelled("problem", [cause]));
+        let effects = labelled("likely effect", effects);
+        lines.extend(effects.lines().map(|line| format!("  {line}")));
+    }
+    lines.join("\n")
 }
 
-fn labelled(label: &str, problems: &[Problem]) -> String {
+fn labelled<'a>(label: &str, problems: impl IntoIterator<Item = &'a Problem>) -> String {
     let shown: Vec<_> = problems
-        .iter()
+        .into_iter()
         .map(|problem| {
             let host = match problem.host.as_str() {
                 "" => String::new(),
@@ -426,6 +432,21 @@ mod tests {
     #[test]
     fn status_of_a_cluster_that_grows() {
         insta::assert_snapshot!(render(&example(), now()));
+    }
+
+    #[test]
+    fn an_effect_is_shown_under_its_cause_with_its_code() {
+        let found = ["KHA4750", "KHA3103", "KHA3290"].map(|code| Problem {
+            code: code.into(),
+            host: "cp1".into(),
+            subject: String::new(),
+            text: "text".into(),
+            advice: String::new(),
+        });
+        assert_eq!(
+            problems(&found),
+            "problem: cp1: text (KHA4750)\n  likely effect: cp1: text (KHA3290)\nproblem: cp1: text (KHA3103)"
+        );
     }
 
     #[test]

@@ -1,0 +1,107 @@
+//! Collects what explains a fault in the status. The results travel with this host's observation, so the status never waits for them.
+
+use khactl_kube::{Api, flow_control};
+use khactl_model::status::diagnosis::Interruption;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::pki::api_client::api_with_timeout;
+use crate::state::agent::Agent;
+use crate::state::member::Member;
+use crate::time;
+
+/// The intervals are multiples of the assessment's, so they add no wake-up.
+const INTERVAL: Duration = Duration::from_secs(1);
+const USERS_INTERVAL: Duration = Duration::from_secs(5);
+const RESOURCES_INTERVAL: Duration = Duration::from_secs(15);
+const INTERRUPTION_SHOWN_MS: u64 = 300_000;
+
+pub(super) async fn run(agent: &Agent, member: &Member) {
+    tokio::join!(
+        resources(agent, member),
+        interruptions(member),
+        busiest_users(member)
+    );
+}
+
+async fn resources(agent: &Agent, member: &Member) {
+    loop {
+        agent.processes.sample_oom_kills();
+        let mut processes = vec![("khad", std::process::id())];
+        for (name, process) in agent.processes.facts() {
+            processes.extend(process.running.then_some((name.as_str(), process.pid)));
+        }
+        let exhausted = khactl_host::resources::exhausted(processes).await;
+        member.health.measurements().diagnosis.exhausted = exhausted;
+        time::tick(RESOURCES_INTERVAL).await;
+    }
+}
+
+async fn interruptions(member: &Member) {
+    let (mut before, mut last) = (None, None);
+    loop {
+        time::tick(INTERVAL).await;
+        let (found, at_ms) = (member.health.current().interruption_ms(), time::boot_ms());
+        if let Some(delay_ms) = found.filter(|_| found != before) {
+            last = Some(Interruption { at_ms, delay_ms });
+        }
+        before = found;
+        last = last.filter(|known| at_ms.saturating_sub(known.at_ms) < INTERRUPTION_SHOWN_MS);
+        member.health.measurements().diagnosis.interruption = last;
+    }
+}
+
+/// Whether the overload of this host's API server goes on; `None` unless the status reports one.
+fn overload_lasts(member: &Member) -> Option<bool> {
+    let health = member.health.current();
+    let mark = health.overloaded.get(&member.cluster.record.host_id)?;
+    Some(mark.is_active)
+}
+
+async fn busiest_users(member: &Member) {
+    let mut client: Option<Api> = None;
+    loop {
+        time::tick(INTERVAL).await;
+        match overload_lasts(member) {
+            None => {
+                client = None;
+                member.health.measurements().diagnosis.busiest_users.clear();
+            }
+            Some(false) => {}
+            Some(true) => {
+                client = Box::pin(ask(member, client)).await;
+                time::tick(USERS_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Returns the client if it worked, because a new connection to an overloaded server takes long.
+async fn ask(member: &Member, client: Option<Api>) -> Option<Api> {
+    let cluster = &member.cluster;
+    let api = if let Some(api) = client {
+        api
+    } else {
+        let port = cluster
+            .state()
+            .readable_spec()?
+            .control_plane
+            .api_server
+            .port;
+        let address = SocketAddr::new(cluster.record.address, port);
+        api_with_timeout(cluster, address, Some(flow_control::TIMEOUT))
+            .await
+            .ok()?
+    };
+    let users = flow_control::busiest_users(&api)
+        .await
+        .inspect_err(|error| tracing::debug!(%error, "the API server did not list its requests"))
+        .ok()?;
+    // An answer from after the overload does not replace one that shows its cause.
+    let is_current = overload_lasts(member) == Some(true) && !users.is_empty();
+    let mut measured = member.health.measurements();
+    if is_current || measured.diagnosis.busiest_users.is_empty() {
+        measured.diagnosis.busiest_users = users;
+    }
+    Some(api)
+}
