@@ -51,7 +51,7 @@ async fn interruptions(member: &Member) {
     }
 }
 
-/// Whether the overload of this host's API server goes on; `None` unless the status reports one.
+/// Whether the overload of this host's API server continues; `None` unless the status reports one.
 fn overload_lasts(member: &Member) -> Option<bool> {
     let health = member.health.current();
     let mark = health.overloaded.get(&member.cluster.record.host_id)?;
