@@ -1,18 +1,26 @@
 //! The leader's plan: the next step of an operation or a membership change, by priority, and the cluster's problems.
 
 use khactl_errors::codes;
+use khactl_model::automation::Policy;
 use khactl_model::spec::Mode;
 use khactl_model::status::Problem;
 
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::membership::{etcd, external, lease, raft};
-use crate::cluster::step::Step;
+use crate::cluster::step::{Intent, Step};
 use crate::cluster::{agreement, alarms, witness};
 use crate::host::component::{Plan, Status};
 use crate::operation;
 
 /// Plans the next step of an operation or a membership change. Only the leader executes it.
+/// It applies the switches and the pause, but not the limits of a gate.
 pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
+    let policy = Policy::new(cx.spec, cx.health.is_paused);
+    plan_cluster_gated(cx, |intent| policy.refusal(intent.action).is_none())
+}
+
+/// Like [`plan_cluster`], but skips the automatic steps that `admits` refuses. A step that it admits becomes the plan's only effect.
+pub fn plan_cluster_gated(cx: &ClusterCx<'_>, mut admits: impl FnMut(&Intent) -> bool) -> Plan {
     // Removals precede joins, because a dead etcd member blocks new ones. The lease precedes etcd, because its change is one quick log
     // entry, while an etcd learner may take long to catch up.
     let mut stages = vec![operation::restore(cx), operation::repair(cx)];
@@ -42,8 +50,13 @@ pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
     // A waiting stage does not block later ones. For example, a host that is down while it joins Raft must not delay the next host's
     // etcd member.
     for stage in stages {
+        if let Step::Automatic(_, _, intent) = &stage
+            && !admits(intent)
+        {
+            continue;
+        }
         match stage {
-            Step::Do(effect, why) => {
+            Step::Do(effect, why) | Step::Automatic(effect, why, _) => {
                 plan.effects.push(effect);
                 plan.status = Status::starting(why);
                 plan.wake = None;

@@ -39,7 +39,7 @@ use crate::cluster::step::Step;
 use crate::effect::Effect;
 
 pub use bootstrap::{API_AT_VIP, CERTIFICATES, no_holder_message};
-pub use defrag::{SKIP, begin_defrag, check_defrag};
+pub use defrag::{SKIP, begin_defrag, check_defrag, check_defrag_of};
 pub use health::RestartVerdict;
 pub use join::{BUNDLE, VANISHED_MS};
 pub use node_images::lacking_images;
@@ -262,7 +262,9 @@ pub(crate) fn arrivals(cx: &ClusterCx<'_>) -> Vec<Step> {
         OperationKind::Recover,
     ];
     let steps = recorded(cx, &kinds).map(|run| next(cx, &run));
-    steps.filter(|step| matches!(step, Step::Do(..))).collect()
+    steps
+        .filter(|step| matches!(step, Step::Do(..) | Step::Automatic(..)))
+        .collect()
 }
 
 /// The next step of a restore, or of rolling one back.
@@ -332,6 +334,7 @@ pub fn waiting(cx: &ClusterCx<'_>) -> BTreeMap<u64, String> {
         let (id, _) = run.record?;
         match next(cx, &run) {
             Step::Wait(why, _) | Step::Do(_, why) => Some((id, why)),
+            Step::Automatic(_, _, intent) => Some((id, intent.evidence)),
             Step::Fail(_) | Step::Passed => None,
         }
     });

@@ -136,7 +136,10 @@ pub(crate) async fn begin(member: &Member, actor: &str, work: &Work) -> Result<u
         (Work::Defragment(request), _) if host.is_some() || name.is_empty() => {
             require_etcd(&member.cluster, context)?;
             let evaluate = |cx: &khactl_plan::ClusterCx<'_>| {
-                (plan::check_defrag(cx), plan::begin_defrag(cx, name, None))
+                (
+                    plan::check_defrag_of(cx, name),
+                    plan::begin_defrag(cx, name, None),
+                )
             };
             match leader_loop::with_cluster_cx(member, context, evaluate)? {
                 (RestartVerdict::Unsafe(why), _) => return Err(unsafe_error(why)),

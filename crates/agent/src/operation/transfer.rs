@@ -147,7 +147,7 @@ fn refuse_if_undone(
             health.next_leader(state, Traffic::Etcd, target.id),
         ),
     };
-    let Some(next) = next.filter(|_| holder != Some(target.id)) else {
+    let Some(next) = next.filter(|_| holder != Some(target.id) && !health.is_paused) else {
         return Ok(());
     };
     let better = state

@@ -2,12 +2,16 @@
 
 use khactl_errors::{chain, codes};
 use khactl_host::etcd::EtcdClient;
+use khactl_model::automation::{Action, Permit};
 use khactl_model::facts::EtcdMemberFact;
 use khactl_model::spec::Mode;
 use khactl_model::state::{ClusterState, EtcdStage};
 use khactl_plan::cluster::agreement::{Comparison, repair_needs_members};
 use khactl_plan::effect::Effect;
-use khactl_plan::{ClusterCx, RaftFacts, Status as PlanStatus, fence_majority, plan_cluster};
+use khactl_plan::redact::without_quote;
+use khactl_plan::{
+    ClusterCx, Intent, RaftFacts, Status as PlanStatus, fence_majority, plan_cluster_gated,
+};
 use khactl_raft::Peer;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +26,7 @@ use crate::state::member::Member;
 use crate::state::views::LeaderView;
 use crate::state::views::Views;
 use crate::time;
-use crate::vip::transfer::hand_leadership_over;
+use crate::vip::transfer::next_leader;
 
 /// The interval while a change is in progress.
 const CHANGING: Duration = Duration::from_millis(200);
@@ -33,15 +37,13 @@ const SETTLED: Duration = Duration::from_secs(2);
 const AFTER_FAILURE: Duration = Duration::from_millis(200);
 /// The minimum pause between two passes.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
-/// How long a host with a full disk stays leader if leadership returns to it.
-const FULL_DISK_COOLDOWN_MS: u64 = 60_000;
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let mut leader = LeaderLoop {
         member: Arc::clone(member),
         spec: CurrentSpec::default(),
         etcd: None,
-        leads_until_ms: 0,
+        paused_at_ms: None,
         last_transfer: LastTransfer::default(),
     };
     agent.tasks.spawn_until_stop("cluster loop", async move {
@@ -75,8 +77,8 @@ struct LeaderLoop {
     spec: CurrentSpec,
     /// The cached client, keyed by its endpoints and the key revision.
     etcd: Option<((Vec<String>, u64), EtcdClient)>,
-    /// The boot time until which this host keeps the leadership even if its disk is full.
-    leads_until_ms: u64,
+    /// The last boot time at which the automation was paused.
+    paused_at_ms: Option<u64>,
     last_transfer: LastTransfer,
 }
 
@@ -85,6 +87,9 @@ impl LeaderLoop {
         let status = self.member.cluster.raft.status().borrow().clone();
         let now_ms = time::boot_ms();
         drop(self.member.cluster.reports_of_this_term(now_ms));
+        if self.member.paused_until_ms().is_some() {
+            self.paused_at_ms = Some(now_ms);
+        }
         if !status.is_leader {
             self.member.views.leader.send_if_modified(|view| {
                 let any = *view != LeaderView::default();
@@ -97,16 +102,7 @@ impl LeaderLoop {
             .cluster
             .reports()
             .replicated(&status.matched, status.last_log, now_ms);
-        if status.voters.len() > 1
-            && now_ms >= self.leads_until_ms
-            && self.member.cluster.raft.is_full()
-        {
-            tracing::warn!(
-                "the disk is full, which blocks cluster changes; transferring leadership to another host"
-            );
-            // Otherwise leadership would rotate endlessly if all disks are full.
-            self.leads_until_ms = now_ms + FULL_DISK_COOLDOWN_MS;
-            hand_leadership_over(&self.member.cluster).await;
+        if self.member.cluster.raft.is_full() && leave_full_disk(&self.member).await {
             return Outcome::Wait(CHANGING);
         }
         // An unfinished membership change blocks all others, and only this loop changes the membership.
@@ -153,6 +149,7 @@ impl LeaderLoop {
             .unheard(state.hosts.values().map(|host| host.id), now_ms);
         let quarantined = self.member.cluster.reports().quarantined(now_ms);
         let etcd_hashes = comparison(&self.member.views);
+        let mut admitted = None;
         let (plan, mut operations) = {
             let nodes = self.member.nodes.borrow();
             let cx = ClusterCx {
@@ -173,8 +170,15 @@ impl LeaderLoop {
                 leader_since_ms,
                 now_ms,
             };
-            (plan_cluster(&cx), khactl_plan::operation::waiting(&cx))
+            let plan = plan_cluster_gated(&cx, |intent| {
+                admitted = self
+                    .admit(intent, now_ms)
+                    .map(|permit| (permit, intent.host.clone()));
+                admitted.is_some()
+            });
+            (plan, khactl_plan::operation::waiting(&cx))
         };
+        let what = plan.status.why().to_owned();
         let mut problems = plan.problems.clone();
         let mut waiting = match plan.status {
             PlanStatus::Waiting { why } => why,
@@ -194,8 +198,18 @@ impl LeaderLoop {
                 continue;
             }
             // A command may hold the whole spec.
-            let description = khactl_plan::redact::without_quote(&format!("{effect:?}")).to_owned();
-            match self.execute(effect).await {
+            let description = without_quote(&format!("{effect:?}")).to_owned();
+            let outcome = self.execute(effect).await;
+            if let Some((permit, host)) = admitted.take() {
+                self.member
+                    .automation
+                    .gate()
+                    .finished(&permit, time::boot_ms());
+                if outcome.is_ok() {
+                    self.member.acted(permit, &host, what.as_str());
+                }
+            }
+            match outcome {
                 Ok(()) => tracing::info!(effect = description, "the leader made a change"),
                 Err(error) => {
                     waiting = format!("{}: {}", error.context, error.cause);
@@ -222,6 +236,16 @@ impl LeaderLoop {
         } else {
             Outcome::Wait(pause)
         }
+    }
+
+    /// Asks the gate. A silence counts only from the end of the last pause.
+    fn admit(&self, intent: &Intent, now_ms: u64) -> Option<Permit> {
+        let permit =
+            self.member
+                .permit(intent.action, &intent.host, without_quote(&intent.evidence))?;
+        self.paused_at_ms
+            .is_none_or(|at_ms| now_ms >= at_ms + intent.silence_ms)
+            .then_some(permit)
     }
 
     /// Each host's desired and reported etcd data generation. A member list is stale once these change.
@@ -405,6 +429,25 @@ impl LeaderLoop {
             }
         }
     }
+}
+
+/// Transfers the leadership of a host whose disk is full. Returns whether it has moved.
+async fn leave_full_disk(member: &Member) -> bool {
+    let Some(next) = next_leader(member) else {
+        return false;
+    };
+    let own = &member.cluster.record.host_name;
+    let evidence = "the disk is full, which blocks cluster changes";
+    let Some(permit) = member.permit(Action::LeaveFullDisk, own, evidence) else {
+        return false;
+    };
+    tracing::warn!("{evidence}; transferring leadership to another host");
+    if let Err(error) = member.cluster.raft.transfer_leader(next).await {
+        tracing::warn!(error = %chain(&error), "leadership was not transferred");
+        return false;
+    }
+    member.acted(permit, own, format!("{own} gave up the agents' leadership"));
+    true
 }
 
 /// Calls `verdict` with this leader's current view of the cluster.

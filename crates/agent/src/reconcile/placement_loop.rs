@@ -1,14 +1,13 @@
 //! VIP placement on the leader: evaluates the host reports and has the holder transfer the VIP if another host should hold it. It is
 //! idle on other hosts.
 
+use khactl_model::automation::Action;
 use khactl_plan::{FitnessHistory, Move, PlacementCx, place};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::state::agent::Agent;
-use crate::state::cluster::Cluster;
 use crate::state::current_spec::CurrentSpec;
-use crate::state::health::HealthView;
 use crate::state::member::Member;
 use crate::time;
 use crate::vip::transfer;
@@ -16,10 +15,9 @@ use crate::vip::transfer;
 /// Reports come once a second and at every change.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) fn spawn(agent: &Arc<Agent>, member: &Member) {
+pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let placement = PlacementLoop {
-        cluster: Arc::clone(&member.cluster),
-        health: Arc::clone(&member.health),
+        member: Arc::clone(member),
         spec: CurrentSpec::default(),
         fitness: FitnessHistory::default(),
         term: None,
@@ -30,8 +28,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Member) {
 }
 
 struct PlacementLoop {
-    cluster: Arc<Cluster>,
-    health: Arc<HealthView>,
+    member: Arc<Member>,
     /// The active spec, parsed once per revision.
     spec: CurrentSpec,
     fitness: FitnessHistory,
@@ -50,7 +47,7 @@ impl PlacementLoop {
 
     fn plan(&mut self) -> Option<Move> {
         let (term, leads) = {
-            let status = self.cluster.raft.status();
+            let status = self.member.cluster.raft.status();
             let status = status.borrow();
             (status.term, status.is_leader)
         };
@@ -62,8 +59,8 @@ impl PlacementLoop {
             return None;
         }
         let now_ms = time::boot_ms();
-        let reports = self.cluster.reports().aged(now_ms);
-        let cluster = Arc::clone(&self.cluster);
+        let reports = self.member.cluster.reports().aged(now_ms);
+        let cluster = Arc::clone(&self.member.cluster);
         cluster.replica.read(|machine| {
             let state = machine.state();
             let spec = self.spec.of(state)?;
@@ -73,22 +70,33 @@ impl PlacementLoop {
                 state,
                 reports: &reports,
                 fitness: &self.fitness,
-                health: &self.health.current(),
+                health: &self.member.health.current(),
                 now_ms,
             })
         })
     }
 
     async fn execute(&mut self, wanted: &Move) {
-        let state = self.cluster.state();
+        let state = self.member.cluster.state();
         let Some(holder) = state.host_by_id(wanted.from) else {
+            return;
+        };
+        // A holder that moves the VIP itself uses the same subject. The leaderships of a vacated host have a limit of their own.
+        let subject = if wanted.action == Action::VacateHost {
+            "vip"
+        } else {
+            holder.name.as_str()
+        };
+        let Some(permit) = self.member.permit(wanted.action, subject, &wanted.why) else {
             return;
         };
         // Record the attempt even if it fails, so that it is not retried immediately.
         self.fitness.moves(time::boot_ms());
-        match transfer::hand_over(&self.cluster, holder, wanted.to).await {
+        match transfer::hand_over(&self.member.cluster, holder, wanted.to).await {
             Ok(true) => {
                 self.fitness.moved(wanted.to);
+                let message = format!("{} gave up the VIP", holder.name);
+                self.member.acted(permit, &holder.name, message);
                 tracing::info!(
                     from = wanted.from,
                     to = wanted.to,

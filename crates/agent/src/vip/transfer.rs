@@ -6,6 +6,7 @@ use khactl_errors::{chain, codes};
 use khactl_model::facts::VipFact;
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::REPORT_FRESH_MS;
+use khactl_plan::health::{MovableRole, Need, Succession, Traffic, successor};
 use khactl_proto::v1;
 use khactl_raft::Error;
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::error::AgentError;
 use crate::state::cluster::{Cluster, raft_error};
+use crate::state::member::Member;
 use crate::time;
 use crate::vip::client::VipClient;
 
@@ -356,10 +358,20 @@ pub(crate) async fn leader_here(
 }
 
 /// Transfers the leadership to a fully caught-up voter, if there is one.
-pub(crate) async fn hand_leadership_over(cluster: &Cluster) {
+pub(crate) async fn hand_leadership_over(member: &Member) {
+    if let Some(next) = next_leader(member)
+        && let Err(error) = member.cluster.raft.transfer_leader(next).await
+    {
+        tracing::warn!(error = %chain(&error), "leadership was not transferred");
+    }
+}
+
+/// The ID of the voter that can take over this host's leadership at once.
+pub(crate) fn next_leader(member: &Member) -> Option<u64> {
+    let cluster = &member.cluster;
     let status = cluster.raft.status().borrow().clone();
     if !status.is_leader {
-        return;
+        return None;
     }
     let own = cluster.record.host_id;
     let now_ms = time::boot_ms();
@@ -374,14 +386,15 @@ pub(crate) async fn hand_leadership_over(cluster: &Cluster) {
     };
     // The voter must be caught up, because a transfer to a lagging one can take seconds. It must also be reporting, because a dead
     // voter appears caught up while there are no writes. Ring order by ID makes successive transfers reach every voter.
-    let successor = status
-        .voters
-        .iter()
-        .filter(|peer| peer.id != own && status.behind(peer.id) == 0 && is_alive(peer.id))
-        .min_by_key(|peer| (peer.id < own, peer.id));
-    if let Some(successor) = successor
-        && let Err(error) = cluster.raft.transfer_leader(successor.id).await
-    {
-        tracing::warn!(error = %chain(&error), "leadership was not transferred");
-    }
+    let (state, health) = (cluster.state(), member.health.current());
+    let mut ready: Vec<&Host> = state.hosts.values().collect();
+    ready.retain(|host| {
+        status.is_voter(host.id) && status.behind(host.id) == 0 && is_alive(host.id)
+    });
+    ready.sort_by_key(|host| (host.id < own, host.id));
+    let facts = Succession {
+        reports: Some(&reports),
+        ..Succession::new(&state, &health, own, Need::Any, ready)
+    };
+    successor(MovableRole::Leader(Traffic::Agents), &facts).map(|host| host.id)
 }

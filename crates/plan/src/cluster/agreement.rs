@@ -4,6 +4,7 @@
 //! one of the two is corrupt, but not which.
 
 use khactl_errors::codes;
+use khactl_model::automation::Action;
 use khactl_model::command::OperationKind;
 use khactl_model::etcd::CORRUPT;
 use khactl_model::facts::HostReport;
@@ -15,8 +16,7 @@ use crate::cluster::comparison::names;
 use crate::cluster::cx::{ClusterCx, REPORT_FRESH_MS};
 use crate::cluster::step::Step;
 use crate::cluster::{alarms, etcd_members, witness};
-use crate::effect::Effect;
-use crate::health::Health;
+use crate::health::{Health, Need, Traffic};
 
 pub use crate::cluster::comparison::{
     Comparison, NO_MAJORITY_ADVICE, comparable, generations, voters,
@@ -81,7 +81,7 @@ pub fn is_needed(
         && !state.restore_stops_api()
         && (state.staying().any(joins)
             || reports.values().any(differs)
-            || witness::successors(state, reports, health).is_some()
+            || (!health.is_paused && witness::successors(state, reports, health).is_some())
             || repair_needs_members(state, reports)
             || !startup_hashes(state, reports).is_empty())
 }
@@ -173,23 +173,21 @@ pub fn blocks_removal(cx: &ClusterCx<'_>, host: &Host, force: bool) -> Option<(S
 /// Moves etcd's leadership away from an outvoted member, which would send its database to any follower that falls behind.
 pub(crate) fn move_leader(cx: &ClusterCx<'_>) -> Step {
     let members = alarms::answering(cx);
-    let majority = current(cx).map(Comparison::majority).unwrap_or_default();
     let leader = members
         .iter()
         .find(|(host, health)| health.is_leader && is_outvoted(cx, host));
-    let successor = members
-        .iter()
-        .find(|(host, _)| majority.contains(&host.id) && cx.etcd_ready(host));
-    let (Some((leader, _)), Some((successor, _))) = (leader, successor) else {
+    let (Some((leader, _)), Some(found)) = (leader, current(cx)) else {
         return Step::Passed;
     };
-    let effect = Effect::EtcdMoveLeader {
-        leader_url: leader.etcd_client_url(),
-        member_id: successor.etcd.member_id,
+    let hosts = members.iter().map(|(host, _)| *host).collect();
+    let Some(next) = cx.successor(Traffic::Etcd, leader, Need::Any, hosts) else {
+        return Step::Passed;
     };
-    Step::Do(
-        effect,
-        format!("etcd's leadership moves to {}", successor.name),
+    let evidence = format!("the members' data differs: {}", found.describe(cx.state));
+    Step::move_etcd_leader(leader, next).automatic(
+        Action::DeposeOutvotedEtcd,
+        &leader.name,
+        evidence,
     )
 }
 

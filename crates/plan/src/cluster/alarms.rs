@@ -1,6 +1,7 @@
 //! Evaluates the etcd members' status on the leader: the quota, the alarms, and which member is corrupt.
 
 use khactl_errors::codes;
+use khactl_model::automation::Action;
 use khactl_model::command::OperationKind;
 use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
 use khactl_model::state::{EtcdStage, Host, Part, SET_ASIDE};
@@ -99,7 +100,12 @@ pub(crate) fn disarm(cx: &ClusterCx<'_>) -> Step {
         return Step::Passed;
     };
     let what = format!("etcd's {kind} alarm is disarmed");
-    Step::Do(Effect::EtcdDisarm { kind }, what)
+    let evidence = if kind == CORRUPT {
+        "all members have the same hash".to_owned()
+    } else {
+        format!("every running member is below {DISARM_PERCENT}% of its quota")
+    };
+    Step::Do(Effect::EtcdDisarm { kind }, what).automatic(Action::DisarmAlarm, "", evidence)
 }
 
 pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {

@@ -9,7 +9,7 @@ use khactl_model::state::{ClusterState, Host};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::comparison::Comparison;
-use crate::health::Health;
+use crate::health::{Health, MovableRole, Need, Succession, Traffic, successor};
 
 /// An older report is stale. Hosts report about once a second, and `status` shows a host as silent after the same time.
 pub const REPORT_FRESH_MS: u64 = 4_000;
@@ -131,6 +131,37 @@ impl<'a> ClusterCx<'a> {
                 etcd.pid.is_some()
                     && matches!(etcd.state, ComponentState::Ready | ComponentState::Starting)
             })
+    }
+
+    /// The one of `hosts` that should lead etcd, or the agents, instead of `leader`.
+    pub(crate) fn successor(
+        &self,
+        traffic: Traffic,
+        leader: &Host,
+        need: Need,
+        mut hosts: Vec<&'a Host>,
+    ) -> Option<&'a Host> {
+        hosts.retain(|host| {
+            if traffic == Traffic::Etcd {
+                self.etcd_ready(host)
+            } else {
+                self.raft.voters.contains(&host.id) && self.report(host.id).is_some()
+            }
+        });
+        let compared = self
+            .etcd_hashes
+            .filter(|found| found.is_current(self.state));
+        let facts = Succession {
+            reports: Some(self.reports),
+            suspects: compared.map(Comparison::suspects).unwrap_or_default(),
+            ..Succession::new(self.state, self.health, leader.id, need, hosts)
+        };
+        successor(MovableRole::Leader(traffic), &facts)
+    }
+
+    /// Whether clients overload an API server, or did a moment ago. Stopping another one would add to its load.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        !self.health.overloaded.is_empty()
     }
 
     /// The hosts that are not being removed, in the order of their admission.

@@ -3,6 +3,7 @@
 //! The witness keeps the same election timeout as the others: it has to lead when it alone has the newest writes. It also keeps
 //! leading while it alone reaches all control-plane hosts.
 
+use khactl_model::automation::Action;
 use khactl_model::command::OperationKind::{Defrag, Recover, Repair, Restore};
 use khactl_model::facts::HostReport;
 use khactl_model::state::{ClusterState, Host, Role};
@@ -11,8 +12,7 @@ use std::collections::BTreeMap;
 use crate::cluster::comparison::{Comparison, voters};
 use crate::cluster::cx::{ClusterCx, REPORT_FRESH_MS};
 use crate::cluster::step::Step;
-use crate::effect::Effect;
-use crate::health::{Health, Traffic};
+use crate::health::{Health, MovableRole, Need, Succession, Traffic, successor};
 
 /// Members are polled at different moments, so their indexes differ under load. etcd sends the rest before it transfers.
 const ENTRIES_BEHIND_MAX: u64 = 1_000;
@@ -44,23 +44,19 @@ pub(crate) fn successors<'a>(
     }
     let hosts: Vec<&Host> = members
         .filter(|(host, report, health)| {
-            let in_service =
-                host.removal.is_none() && !state.is_drained(host.id) && !report.unready;
             let caught_up = health.has_leader
                 && health.term == leading.term
                 && leading.index.saturating_sub(health.index) <= ENTRIES_BEHIND_MAX;
-            host.role == Role::ControlPlane
-                && in_service
-                && caught_up
-                && assessed.leads_as_well(state, Traffic::Etcd, host.id, leader.id)
+            host.role == Role::ControlPlane && !report.unready && caught_up
         })
         .map(|(host, ..)| host)
         .collect();
-    (!hosts.is_empty()).then_some((leader, hosts))
+    let facts = Succession::new(state, assessed, leader.id, Need::AsGood, hosts.clone());
+    successor(MovableRole::Leader(Traffic::Etcd), &facts).map(|_| (leader, hosts))
 }
 
 pub(crate) fn move_leader(cx: &ClusterCx<'_>) -> Step {
-    let Some((witness, hosts)) = successors(cx.state, cx.reports, cx.health) else {
+    let Some((witness, mut hosts)) = successors(cx.state, cx.reports, cx.health) else {
         return Step::Passed;
     };
     // A corrupt leader would send its database to any follower that falls behind.
@@ -68,16 +64,10 @@ pub(crate) fn move_leader(cx: &ClusterCx<'_>) -> Step {
         found.is_current(cx.state) && cx.now_ms.saturating_sub(found.at_ms) <= COMPARISON_AGE_MS_MAX
     });
     let good = compared.map(Comparison::majority).unwrap_or_default();
-    let mut hosts = hosts.into_iter();
-    let Some(successor) = hosts.find(|host| good.contains(&host.id) && cx.etcd_ready(host)) else {
+    hosts.retain(|host| good.contains(&host.id));
+    let Some(next) = cx.successor(Traffic::Etcd, witness, Need::AsGood, hosts) else {
         return Step::Passed;
     };
-    let effect = Effect::EtcdMoveLeader {
-        leader_url: witness.etcd_client_url(),
-        member_id: successor.etcd.member_id,
-    };
-    Step::Do(
-        effect,
-        format!("etcd's leadership moves to {}", successor.name),
-    )
+    let evidence = format!("{} leads etcd, and is a witness", witness.name);
+    Step::move_etcd_leader(witness, next).automatic(Action::MoveEtcdLeader, &witness.name, evidence)
 }

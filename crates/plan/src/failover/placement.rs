@@ -13,12 +13,13 @@
 //! Each time a host becomes unfit, or fails to acquire a VIP that was handed to it, the time for which it must be fit doubles. This
 //! dampens flapping. The VIP never moves to a host that is not reporting.
 
+use khactl_model::automation::Action;
 use khactl_model::facts::{HostReport, VipFact};
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::{ClusterState, Host, Role};
+use khactl_model::state::{ClusterState, Host};
 use std::collections::BTreeMap;
 
-use crate::health::Health;
+use crate::health::{Health, MovableRole, Need, Succession, successor};
 use crate::spec::vip_preference::preference;
 
 /// Allows for two lost reports. A host with an older report is not a candidate.
@@ -28,7 +29,7 @@ const FAILBACK_MS: u64 = 10_000;
 /// How long a host must be fit before it replaces a holder that cannot serve. This is longer than the holder's own checks need to fail
 /// and recover.
 const SUCCESSOR_FIT_MS: u64 = 1_000;
-/// How long the holder must be unfit: two backend checks at the default period.
+/// How long the holder must be unfit: two backend checks at the default period, or the VIP's lease if that is longer.
 const UNFIT_MS: u64 = 1_000;
 /// Caps the doubling: 10 s * 2^5 is more than five minutes.
 const FAILURES_MAX: u32 = 5;
@@ -79,6 +80,8 @@ pub struct Move {
     pub to: u64,
     /// The reason, for operators.
     pub why: String,
+    /// What the gate is asked for.
+    pub action: Action,
 }
 
 impl FitnessHistory {
@@ -112,6 +115,10 @@ impl FitnessHistory {
                 let long = now_ms.saturating_sub(host.since_ms) >= FAILURES_RESET_MS;
                 if fit && long {
                     host.failures = 0;
+                }
+                // Neither a silence nor an overload shows that another host would serve better.
+                if !fit && fresh_vip_report(reports, id).is_none_or(has_only_busy_backends) {
+                    host.since_ms = now_ms;
                 }
                 continue;
             }
@@ -155,77 +162,57 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
         return None;
     }
     let holder = holder(cx)?;
-    let mut others: Vec<&Host> = cx
-        .state
-        .lease
-        .members
-        .iter()
-        .filter_map(|id| cx.state.host_by_id(*id))
-        .filter(|host| host.id != holder.id && host.role == Role::ControlPlane)
-        .filter(|host| host.removal.is_none())
-        .collect();
-    // The holder itself hands over to a host that is in better shape. One in worse shape would hand the VIP back.
-    let is_worse = |host: &Host| !cx.health.holds_as_well(cx.state, host.id, holder.id);
-    others.sort_by_key(|host| {
-        (
-            is_worse(host),
-            cx.state.gives_up_roles(host.id),
-            preference(cx.spec, host),
-            host.id,
-        )
-    });
-    let after = |min_ms: u64, eligible: &dyn Fn(&Host) -> bool| {
-        others
-            .iter()
-            .find(|host| eligible(host) && cx.fitness.fit_for(host.id, cx.now_ms, min_ms))
-            .copied()
+    let choose = |need: Need, fit_ms: u64, preferred_to: Option<u8>| {
+        let mut ready: Vec<&Host> = cx.state.hosts.values().collect();
+        ready.retain(|host| {
+            cx.fitness.fit_for(host.id, cx.now_ms, fit_ms)
+                && preferred_to.is_none_or(|own| preference(cx.spec, host) < own)
+        });
+        ready.sort_by_key(|host| (preference(cx.spec, host), host.id));
+        let facts = Succession {
+            reports: Some(cx.reports),
+            ..Succession::new(cx.state, cx.health, holder.id, need, ready)
+        };
+        successor(MovableRole::Vip, &facts)
     };
-    if holder.removal.is_some() {
-        let to = after(SUCCESSOR_FIT_MS, &|_| true)?;
-        let why = format!("{} leaves the cluster", holder.name);
-        return Some(Move {
-            from: holder.id,
-            to: to.id,
-            why,
-        });
-    }
-    if cx.fitness.unfit_for(holder.id, cx.now_ms, UNFIT_MS) {
-        let to = after(SUCCESSOR_FIT_MS, &|_| true)?;
-        let why = format!("{} cannot serve, and {} can", holder.name, to.name);
-        return Some(Move {
-            from: holder.id,
-            to: to.id,
-            why,
-        });
-    }
-    let in_service = |host: &Host| !cx.state.gives_up_roles(host.id);
-    if !in_service(holder) {
-        return Some(Move {
-            from: holder.id,
-            to: after(SUCCESSOR_FIT_MS, &|host| {
-                in_service(host) && !is_worse(host)
-            })?
-            .id,
-            why: format!("{} is in maintenance or about to reboot", holder.name),
-        });
-    }
-    let own = preference(cx.spec, holder);
-    let preferred =
-        |host: &Host| in_service(host) && !is_worse(host) && preference(cx.spec, host) < own;
-    let to = if cx.spec.vip.failback {
-        after(FAILBACK_MS, &preferred)?
+    let (name, vacates) = (&holder.name, cx.state.gives_up_roles(holder.id));
+    let unfit_ms = UNFIT_MS.max(u64::from(cx.spec.vip.lease_ms()));
+    let (action, to, why) = if holder.removal.is_some() {
+        let to = choose(Need::Any, SUCCESSOR_FIT_MS, None)?;
+        (Action::VacateHost, to, format!("{name} leaves the cluster"))
+    } else if cx.fitness.unfit_for(holder.id, cx.now_ms, unfit_ms) {
+        let to = choose(Need::Any, SUCCESSOR_FIT_MS, None)?;
+        let action = if vacates {
+            Action::VacateHost
+        } else {
+            Action::MoveVip
+        };
+        (
+            action,
+            to,
+            format!("{name} cannot serve, and {} can", to.name),
+        )
+    } else if vacates {
+        let to = choose(Need::AsGood, SUCCESSOR_FIT_MS, None)?;
+        let why = format!("{name} is in maintenance or about to reboot");
+        (Action::VacateHost, to, why)
+    } else if cx.spec.vip.failback && cx.health.overloaded.is_empty() {
+        let to = choose(Need::AsGood, FAILBACK_MS, Some(preference(cx.spec, holder)))?;
+        let why = format!("{} is preferred to {name} and is stable again", to.name);
+        (Action::FailBackVip, to, why)
     } else {
         return None;
     };
-    let why = format!(
-        "{} is preferred to {} and is stable again",
-        to.name, holder.name
-    );
     Some(Move {
         from: holder.id,
         to: to.id,
         why,
+        action,
     })
+}
+
+fn has_only_busy_backends(vip: &VipFact) -> bool {
+    !vip.busy.is_empty() && vip.backends.iter().all(|(_, healthy)| !healthy)
 }
 
 /// The only host that reports holding the VIP. If two do, one report predates the last move, and the result is `None`.

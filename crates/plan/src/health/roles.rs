@@ -3,6 +3,8 @@
 //! A role moves only to a host that stands strictly better. The holder is ranked by its active faults, and a candidate also by those
 //! that have just ended. So a role never moves back and forth, and stays where an operator has put it once a fault is over.
 
+mod succession;
+
 use khactl_model::command::OperationKind;
 use khactl_model::health::Avoided;
 use khactl_model::spec::ValidSpec;
@@ -16,10 +18,14 @@ use super::marks::Mark;
 use super::report::{host_text, link_text};
 use crate::spec::vip_preference::preference;
 
+pub use succession::{MovableRole, Need, Succession, successor};
+
 /// A successor must have been heard from this recently, because a host that has just died has no fault on record.
 const SUCCESSOR_AGE_MS: u64 = 2_000;
 /// etcd's default election timeout.
 const VOTE_MS: u64 = 1_000;
+const WAY_OUT: &str =
+    "to accept slow or failed writes meanwhile, set spec.failover.impairedHosts to report";
 
 /// A role that its holder should give up.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,13 +79,22 @@ impl Health {
         !(yields && mark.is_some_and(|mark| faults.include(mark)))
     }
 
-    /// Like `is_sound`, but a candidate does not count as sound while its measurement is in doubt.
+    /// Whether the host is marked for a fault that affects its roles. A slow API server affects only the balancers.
+    pub fn has_host_fault(&self, host_id: u64) -> bool {
+        let mark = self.hosts.get(&host_id);
+        mark.is_some_and(|mark| !matches!(mark.fault, Cause::ApiServer(_)))
+    }
+
+    fn slows_quorum(&self, host_id: u64) -> bool {
+        self.impaired.contains(&host_id) && self.has_host_fault(host_id)
+    }
+
+    /// Whether the host is sound enough for a role. A candidate is not while its measurement is in doubt.
     fn stands_well(&self, host_id: u64, faults: Faults) -> bool {
+        let has_fault = self.has_host_fault(host_id);
         match faults {
-            Faults::Active => self.is_sound(host_id, faults),
-            Faults::Marked => {
-                !self.hosts.contains_key(&host_id) && !self.pending_hosts.contains(&host_id)
-            }
+            Faults::Active => !has_fault || self.is_sound(host_id, faults),
+            Faults::Marked => !has_fault && !self.pending_hosts.contains(&host_id),
         }
     }
 
@@ -128,7 +143,7 @@ impl Health {
         let (mut reached, quorum) = self.voters(state, traffic);
         reached.retain(|other| self.connects(id, other.id, traffic, faults));
         let has_quorum = reached.len() >= quorum;
-        reached.retain(|other| !self.impaired.contains(&other.id));
+        reached.retain(|other| !self.slows_quorum(other.id));
         let has_sound_quorum = reached.len() >= quorum;
         reached.retain(|other| traffic == Traffic::Agents || other.role == Role::ControlPlane);
         let serves = |holder: &Host| {
@@ -148,29 +163,13 @@ impl Health {
         }
     }
 
-    /// Whether `candidate` would lead etcd or the agents at least as well as `leader`.
-    pub fn leads_as_well(
-        &self,
-        state: &ClusterState,
-        traffic: Traffic,
-        candidate: u64,
-        leader: u64,
-    ) -> bool {
-        let leading = |id| self.leading(state, id, traffic, Faults::Marked);
-        (self.hosts.is_empty() && self.links.is_empty()) || leading(candidate) >= leading(leader)
-    }
-
-    fn successors<'s>(
-        &self,
-        state: &'s ClusterState,
-        holder: u64,
-    ) -> impl Iterator<Item = &'s Host> {
-        state.staying().filter(move |host| {
-            let found = self.observations.get(&host.id);
-            self.acts
-                && host.id != holder
-                && found.is_some_and(|(_, age_ms)| *age_ms <= SUCCESSOR_AGE_MS)
-        })
+    /// The hosts that have been heard from lately, in the order of their admission; none if khactl only reports.
+    fn candidates<'s>(&self, state: &'s ClusterState) -> Vec<&'s Host> {
+        self.observations
+            .iter()
+            .filter(|(_, (_, age_ms))| self.acts && *age_ms <= SUCCESSOR_AGE_MS)
+            .filter_map(|(id, _)| state.host_by_id(*id))
+            .collect()
     }
 
     /// The host that should lead etcd, or the agents, instead of `leader`.
@@ -184,7 +183,7 @@ impl Health {
         if state.restore_stops_api() || state.running(OperationKind::Recover).is_some() {
             return None;
         }
-        let why = if !self.is_sound(leader, Faults::Active) {
+        let why = if !self.stands_well(leader, Faults::Active) {
             host_text(self, state, leader)?
         } else if self.is_pending {
             return None;
@@ -202,25 +201,13 @@ impl Health {
             };
             voters.iter().filter(answers).count() >= quorum
         };
-        let own = self.leading(state, leader, traffic, Faults::Active);
-        let (_, to) = self
-            .successors(state, leader)
-            .filter(|host| voters.iter().any(|voter| voter.id == host.id))
-            .filter(|host| !state.is_drained(host.id))
-            .filter(|host| {
-                traffic == Traffic::Agents || (!self.is_suspect(host.id) && gets_votes(host.id))
-            })
-            .map(|host| (self.leading(state, host.id, traffic, Faults::Marked), host))
-            .filter(|(leading, _)| leading.has_quorum && *leading > own)
-            .min_by_key(|(leading, host)| {
-                let is_far = !self.carries(leader, host.id, traffic);
-                (
-                    std::cmp::Reverse(*leading),
-                    host.role == Role::Witness,
-                    is_far,
-                    host.id,
-                )
-            })?;
+        let mut ready = self.candidates(state);
+        ready.retain(|host| {
+            voters.iter().any(|voter| voter.id == host.id)
+                && (traffic == Traffic::Agents || gets_votes(host.id))
+        });
+        let facts = Succession::new(state, self, leader, Need::Better, ready);
+        let to = successor(MovableRole::Leader(traffic), &facts)?;
         Some(Handover { to: to.id, why })
     }
 
@@ -260,7 +247,10 @@ impl Health {
     fn future_etcd_leader(&self, state: &ClusterState) -> Option<u64> {
         let leader = self.etcd_leader()?;
         let next = self.next_leader(state, Traffic::Etcd, leader);
-        Some(next.map_or(leader, |next| next.to))
+        Some(
+            next.filter(|_| !self.is_paused)
+                .map_or(leader, |next| next.to),
+        )
     }
 
     /// Whether no fault lies on the way from a balancer through an API server to etcd's leader.
@@ -321,15 +311,6 @@ impl Health {
         }
     }
 
-    /// Whether `candidate` would hold the VIP at least as well as `holder`.
-    pub fn holds_as_well(&self, state: &ClusterState, candidate: u64, holder: u64) -> bool {
-        let leader = self.future_etcd_leader(state);
-        let holding = |id| self.holding(id, leader, Faults::Marked);
-        !self.acts
-            || (self.hosts.is_empty() && self.links.is_empty() && self.clients.is_empty())
-            || holding(candidate) >= holding(holder)
-    }
-
     /// `None` if the host has no gateway to ask.
     pub(super) fn gateway_answers(&self, host_id: u64) -> Option<bool> {
         let gateway = self.observation(host_id)?.gateway.as_ref()?;
@@ -344,7 +325,7 @@ impl Health {
         holder: u64,
     ) -> Option<Handover> {
         let lost = self.clients.get(&holder).filter(|mark| mark.is_active);
-        let why = match (lost, self.is_sound(holder, Faults::Active)) {
+        let why = match (lost, self.stands_well(holder, Faults::Active)) {
             (Some(mark), _) => mark.fault.describe(&state.host_by_id(holder)?.name),
             (None, false) => host_text(self, state, holder)?,
             (None, true) if self.is_pending => return None,
@@ -354,12 +335,9 @@ impl Health {
         };
         let needs_gateway = lost.is_some_and(|mark| matches!(mark.fault, ClientFault::Gateway(_)));
         let leader = self.future_etcd_leader(state);
-        let own = self.holding(holder, leader, Faults::Active);
-        let (_, to) = self
-            .successors(state, holder)
-            .filter(|host| {
-                host.role == Role::ControlPlane && state.lease.members.contains(&host.id)
-            })
+        let mut ready: Vec<&Host> = self
+            .candidates(state)
+            .into_iter()
             .filter(|host| {
                 self.observation(host.id)
                     .is_some_and(|found| found.can_hold_vip)
@@ -376,24 +354,16 @@ impl Health {
                 Some(false) => !needs_gateway && self.gateway_answers(holder) != Some(true),
                 None => !needs_gateway,
             })
-            .map(|host| (self.holding(host.id, leader, Faults::Marked), host))
-            .filter(|(holding, _)| *holding > own)
-            .min_by(|(a, one), (b, other)| {
-                let rank = |host: &Host| {
-                    (
-                        state.gives_up_roles(host.id),
-                        preference(spec, host),
-                        host.id,
-                    )
-                };
-                b.cmp(a).then_with(|| rank(one).cmp(&rank(other)))
-            })?;
+            .collect();
+        ready.sort_by_key(|host| preference(spec, host));
+        let facts = Succession::new(state, self, holder, Need::Better, ready);
+        let to = successor(MovableRole::Vip, &facts)?;
         Some(Handover { to: to.id, why })
     }
 
     /// Why a rolling operation must not stop `host_id` now: the quorum would depend on an impaired host or a bad link.
     pub fn blocks_stop(&self, state: &ClusterState, host_id: u64) -> Option<String> {
-        if !self.acts || self.impaired.contains(&host_id) {
+        if !self.acts || self.slows_quorum(host_id) {
             return None;
         }
         let others: BTreeSet<u64> = self
@@ -402,7 +372,7 @@ impl Health {
             .copied()
             .filter(|id| *id != host_id)
             .collect();
-        let reliable = || others.iter().filter(|id| !self.impaired.contains(id));
+        let reliable = || others.iter().filter(|id| !self.slows_quorum(**id));
         let connects = |a: u64, b: u64| {
             [Traffic::Etcd, Traffic::Agents]
                 .into_iter()
@@ -413,16 +383,20 @@ impl Health {
             return None;
         }
         let name = |id: &u64| state.host_by_id(*id).map(|host| &host.name);
-        if let Some(name) = others.intersection(&self.impaired).find_map(name) {
+        if let Some(name) = others
+            .iter()
+            .filter(|id| self.slows_quorum(**id))
+            .find_map(name)
+        {
             return Some(format!(
-                "the quorum would depend on {name}, which is impaired"
+                "the quorum would depend on {name}, which is impaired; {WAY_OUT}"
             ));
         }
         let mut links = self.links.keys();
         let (a, b) =
             links.find(|(a, b)| others.contains(a) && others.contains(b) && !connects(*a, *b))?;
         Some(format!(
-            "the quorum would depend on the bad link between {} and {}",
+            "the quorum would depend on the bad link between {} and {}; {WAY_OUT}",
             name(a)?,
             name(b)?
         ))

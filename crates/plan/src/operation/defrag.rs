@@ -2,6 +2,7 @@
 //! is drained, etcd's leadership moves away, and its API server stops, which sends the open connections elsewhere.
 
 use khactl_errors::codes;
+use khactl_model::automation::Action;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
@@ -14,11 +15,11 @@ use super::conflicts::{Wanted, conflicts};
 use super::health::relies_on_unreliable;
 use super::rolling::{self, LOST_MS, Policy, Reaction, Rolling};
 use super::{RestartVerdict, Run, StepDef, TURN, Table, advance, unless_stalled};
-use crate::cluster::agreement;
 use crate::cluster::alarms;
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
 use crate::effect::Effect;
+use crate::health::{Need, Traffic};
 
 /// The journal step for a member without disk space for a second copy of its database.
 pub const SKIP: &str = "skip-no-room";
@@ -58,8 +59,9 @@ fn is_fragmented(health: &EtcdHealth) -> bool {
         || (alarms::is_near_quota(health) && unused >= health.quota_bytes / 10)
 }
 
-/// Why no member may be taken out of service now. The running defragmentation passes its own kind.
-fn blocker(cx: &ClusterCx<'_>, own: Option<OperationKind>) -> Option<String> {
+/// Why the member of `host_name`, or any if that is empty, may not be taken out of service now.
+/// The running defragmentation passes its own kind.
+fn blocker(cx: &ClusterCx<'_>, own: Option<OperationKind>, host_name: &str) -> Option<String> {
     let conflict = conflicts(cx.state, Wanted::Operation(OperationKind::Defrag))
         .find(|found| Some(found.running) != own && !found.is_refused_by_apply());
     if let Some(conflict) = conflict {
@@ -77,14 +79,20 @@ fn blocker(cx: &ClusterCx<'_>, own: Option<OperationKind>) -> Option<String> {
         .or_else(|| {
             alarms::voters(cx)
                 .into_iter()
+                .filter(|host| host_name.is_empty() || host.name == host_name)
                 .find_map(|host| relies_on_unreliable(cx, host))
                 .filter(|_| !alarms::has_alarm(cx, NOSPACE))
         })
 }
 
-/// Validates a defragmentation.
+/// Validates a defragmentation of all members.
 pub fn check_defrag(cx: &ClusterCx<'_>) -> RestartVerdict {
-    if let Some(why) = blocker(cx, None) {
+    check_defrag_of(cx, "")
+}
+
+/// Validates a defragmentation of one member, or of all if `host_name` is empty.
+pub fn check_defrag_of(cx: &ClusterCx<'_>, host_name: &str) -> RestartVerdict {
+    if let Some(why) = blocker(cx, None, host_name) {
         RestartVerdict::Unsafe(why)
     } else if alarms::voters(cx).len() < 3 && !alarms::has_alarm(cx, NOSPACE) {
         let why = "etcd has fewer than three members, so the API pauses while one is defragmented";
@@ -131,11 +139,24 @@ pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
         RestartVerdict::Interrupts(_) => members.iter().any(|(_, h)| alarms::is_near_quota(h)),
         RestartVerdict::Unsafe(_) => false,
     };
-    if recent || !allowed {
+    // Under NOSPACE every write fails, and the retries may be what overloads the API servers.
+    if recent || !allowed || (cx.is_overloaded() && !nospace) {
         return Step::Passed;
     }
     let begin = Effect::Propose(begin_defrag(cx, "", Some(cause)));
-    Step::Do(begin, "etcd is defragmented".to_owned())
+    let action = if nospace {
+        Action::DiscardHistory
+    } else {
+        Action::Defragment
+    };
+    let (host, health) = members[0];
+    let evidence = format!(
+        "{cause}: the database of {} has {} MiB, of which {} MiB are in use",
+        host.name,
+        health.db_bytes >> 20,
+        health.used_bytes >> 20
+    );
+    Step::Do(begin, "etcd is defragmented".to_owned()).automatic(action, "", evidence)
 }
 
 fn step(
@@ -173,7 +194,11 @@ fn next_member(cx: &ClusterCx<'_>, operation: (u64, &Operation)) -> Step {
         .iter()
         .filter_map(|host| Some((*host, cx.etcd_health(host)?)));
     let next = answering.min_by_key(|(_, health)| health.is_leader);
-    match (left.first(), next, blocker(cx, Some(record.kind))) {
+    match (
+        left.first(),
+        next,
+        blocker(cx, Some(record.kind), &record.host_name),
+    ) {
         (None, ..) => Step::Passed,
         (_, _, Some(why)) => Step::Wait(why, None),
         (Some(host), None, _) => Step::Wait(
@@ -220,26 +245,13 @@ impl Rolling for Turn<'_> {
     }
 
     fn blocker(&self, cx: &ClusterCx<'_>, _: &Host) -> Option<String> {
-        blocker(cx, Some(self.record.kind))
+        blocker(cx, Some(self.record.kind), &self.record.host_name)
     }
 
     fn start(&self, cx: &ClusterCx<'_>, host: &Host) -> Step {
         let leads = cx.etcd_health(host).is_some_and(|health| health.is_leader);
-        // A corrupt leader would send its database to any follower that falls behind.
-        let suspects = agreement::current(cx)
-            .map(agreement::Comparison::suspects)
-            .unwrap_or_default();
-        let mut others = alarms::voters(cx)
-            .into_iter()
-            .filter(|other| !suspects.contains(&other.id));
-        if leads
-            && let Some(other) = others.find(|other| other.id != host.id && cx.etcd_ready(other))
-        {
-            let effect = Effect::EtcdMoveLeader {
-                leader_url: host.etcd_client_url(),
-                member_id: other.etcd.member_id,
-            };
-            return Step::Do(effect, format!("etcd's leadership moves to {}", other.name));
+        if leads && let Some(other) = cx.successor(Traffic::Etcd, host, Need::Any, cx.hosts()) {
+            return Step::move_etcd_leader(host, other);
         }
         let what = format!("the etcd member of {} is defragmented", host.name);
         advance((self.id, self.record), DEFRAGMENT, Some(host), what)

@@ -17,6 +17,13 @@ pub(super) fn is_healthy(component: &ComponentReport) -> bool {
     )
 }
 
+/// Whether the component is a running API server that its clients overload.
+pub(super) fn is_busy(cx: &ClusterCx<'_>, host: &Host, component: &ComponentReport) -> bool {
+    component.name == ComponentName::KubeApiserver
+        && component.pid.is_some()
+        && cx.health.overloaded.contains_key(&host.id)
+}
+
 pub(super) fn has_exited_repeatedly(component: &ComponentReport) -> bool {
     let crash = component.crash.as_ref();
     crash.is_some_and(|crash| crash.ends >= CRASH_LOOP_EXITS)
@@ -101,9 +108,12 @@ pub(super) fn can_spare_api_server(cx: &ClusterCx<'_>, host: &Host) -> bool {
 /// Why the quorum cannot spare `host`, given that a member in maintenance may be powered off at any time, and that an impaired one
 /// would slow or stop every write.
 pub(super) fn relies_on_unreliable(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
-    if let Some(cause) = cx.health.blocks_stop(cx.state, host.id) {
-        return Some(cause);
-    }
+    cx.health
+        .blocks_stop(cx.state, host.id)
+        .or_else(|| relies_on_maintenance(cx, host))
+}
+
+pub(super) fn relies_on_maintenance(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
     let mut others = cx.hosts();
     others.retain(|other| other.id != host.id);
     let is_marked = |other: &Host| cx.state.nodes.maintenance.contains_key(&other.name);

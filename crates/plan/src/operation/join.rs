@@ -3,6 +3,7 @@
 //! `crate::cluster::membership` makes the membership changes, because a host whose removal was aborted needs them too. These steps wait for the
 //! changes, report why they stall, and remove a joining host that has stopped reporting.
 
+use khactl_model::automation::Action;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::VipFact;
@@ -14,7 +15,7 @@ use super::bootstrap::{
 use super::{Journal, Run, StepDef, Table};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::membership::{Verdict, check_removal, etcd, raft};
-use crate::cluster::step::Step;
+use crate::cluster::step::{Intent, Step};
 use crate::effect::Effect;
 use crate::failover::lease_profile::LEASE_PEER_TIMEOUT_MS;
 
@@ -48,7 +49,7 @@ pub(super) static TABLE: Table = Table {
 
 fn present_or_backed_out(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     match run.host {
-        Some(host) if host.removal.is_none() && has_vanished(cx, host) => Step::Do(
+        Some(host) if host.removal.is_none() && has_vanished(cx, host) => Step::Automatic(
             Effect::Propose(Command::StartRemoval {
                 host_name: host.name.clone(),
                 forced: true,
@@ -58,18 +59,31 @@ fn present_or_backed_out(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
                 "{} stopped reporting while it joined, and is removed",
                 host.name
             ),
+            Intent {
+                action: Action::RemoveJoiner,
+                host: host.name.clone(),
+                evidence: format!(
+                    "{} has not reported for {} s or more",
+                    host.name,
+                    silence_limit_ms(cx, host) / 1_000
+                ),
+                silence_ms: silence_limit_ms(cx, host),
+            },
         ),
         _ => present(cx, run),
     }
 }
 
-/// Always false for a lease member: it has fully joined, even if khactl 0.1.0 left its join running after a crash.
-fn has_vanished(cx: &ClusterCx<'_>, host: &Host) -> bool {
+fn silence_limit_ms(cx: &ClusterCx<'_>, host: &Host) -> u64 {
     let mut running = cx.state.running_operations();
     let blocks = running.any(|(_, other)| other.host_name != host.name)
         || !cx.state.arguments.hosts.is_empty();
-    let limit_ms = if blocks { BLOCKING_MS } else { VANISHED_MS };
-    cx.silent_ms(host.id) >= limit_ms
+    if blocks { BLOCKING_MS } else { VANISHED_MS }
+}
+
+/// Always false for a lease member: it has fully joined, even if khactl 0.1.0 left its join running after a crash.
+fn has_vanished(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    cx.silent_ms(host.id) >= silence_limit_ms(cx, host)
         && !cx.state.lease.members.contains(&host.id)
         && !was_kept(cx, host)
         && !serves_api(cx, host)

@@ -116,7 +116,7 @@ pub(super) fn any(steps: impl IntoIterator<Item = Step>) -> Step {
     let mut waiting = Step::Passed;
     for step in steps {
         match step {
-            Step::Do(..) | Step::Fail(_) => return step,
+            Step::Do(..) | Step::Automatic(..) | Step::Fail(_) => return step,
             Step::Wait(..) | Step::Passed => waiting = waiting.then(|| step),
         }
     }

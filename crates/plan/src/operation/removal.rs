@@ -26,6 +26,7 @@ use crate::cluster::membership::lease;
 use crate::cluster::membership::quorum::Group;
 use crate::cluster::step::Step;
 use crate::effect::Effect;
+use crate::health::{Need, Traffic};
 
 pub(super) static TABLE: Table = Table {
     recheck: true,
@@ -252,19 +253,16 @@ fn leave_etcd(cx: &ClusterCx<'_>, host: &Host) -> Step {
 
 /// A leader cannot remove itself, because it could not finish the removal.
 fn hand_leadership_over(cx: &ClusterCx<'_>, host: &Host) -> Step {
-    let successor = cx
-        .hosts()
+    let matched = |other: &Host| cx.raft.matched.get(&other.id).copied().unwrap_or(0);
+    let mut hosts = cx.hosts();
+    hosts.sort_by_key(|other| std::cmp::Reverse((matched(other), other.id)));
+    let mut caught_up = hosts.clone();
+    caught_up.retain(|other| matched(other) >= cx.raft.last_log);
+    let successor = [caught_up, hosts]
         .into_iter()
-        .filter(|other| other.removal.is_none() && cx.raft.voters.contains(&other.id))
-        .filter(|other| cx.report(other.id).is_some())
-        .max_by_key(|other| cx.raft.matched.get(&other.id).copied().unwrap_or(0));
+        .find_map(|ready| cx.successor(Traffic::Agents, host, Need::Any, ready));
     match successor {
-        Some(successor) => Step::Do(
-            Effect::RaftTransfer {
-                host_id: successor.id,
-            },
-            format!("{} transfers leadership to {}", host.name, successor.name),
-        ),
+        Some(successor) => Step::move_agents_leader(host, successor),
         None => Step::Wait(
             format!(
                 "{} is the leader, and no other voter is reporting",

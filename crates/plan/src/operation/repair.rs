@@ -2,6 +2,7 @@
 //! the host sets its data aside, and `crate::cluster::membership` adds it again like a new host.
 
 use khactl_errors::codes;
+use khactl_model::automation::Action;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::state::{
     CAUSE, EVICT, EtcdStage, GENERATION, Host, OUTVOTED, Operation, PART, Part, SET_ASIDE,
@@ -213,6 +214,13 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
     ))
 }
 
+fn paused(cx: &ClusterCx<'_>, host: &Host) -> Option<(String, String)> {
+    let advice = format!("run `khactl repair {}`, or end the pause", host.name);
+    cx.health
+        .is_paused
+        .then(|| ("the automation is paused".to_owned(), advice))
+}
+
 fn begin(cx: &ClusterCx<'_>, host: &Host, part: Part, cause: String) -> Command {
     let mut params = BTreeMap::from([
         (PART.to_owned(), part.as_str().to_owned()),
@@ -273,7 +281,8 @@ pub(super) fn choose_host(cx: &ClusterCx<'_>) -> Step {
     let due = cx.staying().into_iter().find_map(|host| {
         let (part, cause) = damage(cx, host)?;
         let what = format!("the {} of {} is repaired", part.noun(), host.name);
-        let begin = Step::Do(Effect::Propose(begin(cx, host, part, cause)), what);
+        let begin = Step::Do(Effect::Propose(begin(cx, host, part, cause.clone())), what)
+            .automatic(Action::RepairMember, &host.name, cause);
         not_automatic(cx, host, part).is_none().then_some(begin)
     });
     due.unwrap_or(Step::Passed)
@@ -445,7 +454,7 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
                 advice,
             );
         } else if let Some((part, _)) = damage(cx, host)
-            && let Some((why, advice)) = not_automatic(cx, host, part)
+            && let Some((why, advice)) = not_automatic(cx, host, part).or_else(|| paused(cx, host))
         {
             let text = format!("its {} is not being repaired: {why}", part.noun());
             add(codes::HOST_NOT_REPAIRED, text, advice);

@@ -2,6 +2,7 @@
 //! loopback certificate of an API server expires.
 
 use khactl_errors::codes;
+use khactl_model::automation::Action;
 use khactl_model::command::{COMPONENT, Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::state::{CAUSE, DRAIN, Host, OperationState, RESTART};
@@ -113,7 +114,7 @@ pub(super) fn before_loopback_expiry(cx: &ClusterCx<'_>) -> Step {
     match older_than(cx, API_SERVER_AGE_MAX_MS)
         .into_iter()
         .filter(safe)
-        .find(|host| may_restart(cx, host))
+        .find(|host| may_restart(cx, host) && !cx.is_overloaded())
     {
         None => Step::Passed,
         Some(host) => Step::Do(
@@ -132,6 +133,11 @@ pub(super) fn before_loopback_expiry(cx: &ClusterCx<'_>) -> Step {
                 "kube-apiserver of {} restarts before its loopback certificate expires",
                 host.name
             ),
+        )
+        .automatic(
+            Action::RollingRestart,
+            &host.name,
+            "kube-apiserver has run for more than 300 days".to_owned(),
         ),
     }
 }

@@ -10,7 +10,7 @@ use khactl_model::facts::{ComponentReport, HostReport};
 use khactl_model::state::{Host, Operation, Role};
 
 use super::conflicts::{self, Wanted};
-use super::health::{failure, is_crash_looping, is_healthy};
+use super::health::{failure, is_busy, is_crash_looping, is_healthy};
 use super::{advance, halt};
 use crate::cluster::cx::{ClusterCx, REPORT_FRESH_MS};
 use crate::cluster::step::Step;
@@ -145,7 +145,9 @@ fn verify(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> Step {
     let late = policy
         .ready_within_ms
         .is_some_and(|limit_ms| worked_ms(cx, operation, host) >= limit_ms);
-    if let Some(found) = find(&|found| is_crash_looping(found) || (late && !is_healthy(found))) {
+    if let Some(found) = find(&|found| {
+        is_crash_looping(found) || (late && !is_healthy(found) && !is_busy(cx, host, found))
+    }) {
         return operation.react(policy.failed, failure(host, found));
     }
     let (name, work) = (&host.name, operation.work());

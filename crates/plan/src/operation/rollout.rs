@@ -16,6 +16,7 @@
 //! ```
 
 use khactl_errors::codes;
+use khactl_model::automation::Action;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::NOSPACE;
@@ -26,7 +27,9 @@ use khactl_model::status::Problem;
 use std::collections::BTreeSet;
 
 use super::conflicts::{self, Wanted};
-use super::health::{has_exited_repeatedly, is_crash_looping, is_healthy, relies_on_unreliable};
+use super::health::{
+    has_exited_repeatedly, is_busy, is_crash_looping, is_healthy, relies_on_maintenance,
+};
 use super::rolling::{self, Policy, Reaction, Rolling};
 use super::{Run, StepDef, TURN, Table};
 use crate::cluster::alarms;
@@ -128,7 +131,7 @@ impl Rolling for Turn {
     }
 
     fn verifies(&self, cx: &ClusterCx<'_>, component: &ComponentReport) -> bool {
-        !awaits_quota(cx, component)
+        !awaits_quota(cx, component) && !suffers_from_overload(cx, component)
     }
 
     fn work(&self) -> String {
@@ -181,22 +184,31 @@ fn renewal(cx: &ClusterCx<'_>) -> Option<Step> {
     let versions: BTreeSet<&str> = reports().map(|report| report.version.as_str()).collect();
     // With mixed versions, another host's khad might render different arguments again.
     let mixed = (versions.len() > 1).then(|| "the hosts run different versions of khad".to_owned());
-    if let Some(why) = mixed.or_else(|| health_blocker(cx, host)) {
+    let overload = (cx.is_overloaded() && failing(cx, host).is_empty())
+        .then(|| "an API server is overloaded".to_owned());
+    if let Some(why) = mixed.or(overload).or_else(|| health_blocker(cx, host)) {
         let why = format!("components of {} need a restart: {why}", host.name);
         return Some(Step::Wait(why, None));
     }
     let newest = cx.state.specs.last()?;
-    Some(Step::Do(
-        Effect::Propose(Command::ChangeArguments {
-            based_on: newest.revision,
-            yaml: newest.yaml.to_string(),
-            why: String::new(),
-        }),
-        format!(
-            "components of {} need a restart with this khad's arguments",
-            host.name
+    Some(
+        Step::Do(
+            Effect::Propose(Command::ChangeArguments {
+                based_on: newest.revision,
+                yaml: newest.yaml.to_string(),
+                why: String::new(),
+            }),
+            format!(
+                "components of {} need a restart with this khad's arguments",
+                host.name
+            ),
+        )
+        .automatic(
+            Action::RollingRestart,
+            &host.name,
+            "components run with the arguments of another khad version".to_owned(),
         ),
-    ))
+    )
 }
 
 /// Whether components of a host run with arguments that another khad version rendered.
@@ -319,9 +331,44 @@ fn health_blocker(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
         })
         .or_else(|| {
             recent_exit(cx)
-                .or_else(|| relies_on_unreliable(cx, next))
+                .or_else(|| {
+                    cx.health
+                        .blocks_stop(cx.state, next.id)
+                        .filter(|_| may_restart_etcd(cx, next))
+                })
+                .or_else(|| relies_on_maintenance(cx, next))
                 .filter(|_| failing.is_empty())
         })
+}
+
+fn may_restart_etcd(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    let is_outdated =
+        |report: &HostReport| awaits_turn(report) || report.outdated.contains(&ComponentName::Etcd);
+    cx.report(host.id).is_none_or(is_outdated)
+        || changed(cx, host).is_none_or(|names| names.contains(&ComponentName::Etcd))
+}
+
+fn has_lost_its_lease(component: &ComponentReport) -> bool {
+    let cause = component
+        .crash
+        .as_ref()
+        .and_then(|crash| crash.cause.as_ref());
+    cause.is_some_and(|cause| cause.code == codes::CRASH_LEASE_LOST)
+}
+
+/// Whether an overload explains the state of a controller whose own arguments do not change. The rollout may be the cure.
+fn suffers_from_overload(cx: &ClusterCx<'_>, component: &ComponentReport) -> bool {
+    cx.is_overloaded()
+        && matches!(
+            component.name,
+            ComponentName::KubeControllerManager | ComponentName::KubeScheduler
+        )
+        && (component.crash.is_none() || has_lost_its_lease(component))
+        && previous_revision(cx)
+            .and_then(|before| with_arguments_of_revision(cx, before))
+            .is_some_and(|previous| {
+                !restarted_components(&previous, cx.spec).contains(&component.name)
+            })
 }
 
 fn drain(host: &Host, revision: u64) -> Step {
@@ -368,7 +415,11 @@ fn recent_exit(cx: &ClusterCx<'_>) -> Option<String> {
         let mut found = report.components.iter();
         Some((
             host,
-            found.find(|found| found.crash.is_some() && !awaits_quota(cx, found))?,
+            found.find(|found| {
+                found.crash.is_some()
+                    && !awaits_quota(cx, found)
+                    && !suffers_from_overload(cx, found)
+            })?,
         ))
     })?;
     let before = previous_revision(cx)?;
@@ -428,6 +479,8 @@ fn roll_back_on_crash_loop(
         .components
         .iter()
         .filter(|found| is_crash_looping(found))
+        // A controller renews its Lease through any API server, so its loss says nothing about this host's.
+        .filter(|found| !has_lost_its_lease(found) || changed.contains(&found.name))
         .filter(|found| found.name == ComponentName::Etcd || !only_raises_quota(&next, cx.spec));
     let exited = exited.find(|found| changed.iter().any(|name| can_affect(*name, found.name)))?;
     if let Some(flag) = storage_flag_changed(&next, cx.spec) {
@@ -449,14 +502,17 @@ fn roll_back_on_crash_loop(
     if !cause.is_empty() {
         why = format!("{why}; {cause}");
     }
-    Some(Step::Do(
-        Effect::Propose(Command::ChangeArguments {
-            based_on: cx.state.specs.last()?.revision,
-            yaml: next.to_yaml(),
-            why: why.clone(),
-        }),
-        why,
-    ))
+    Some(
+        Step::Do(
+            Effect::Propose(Command::ChangeArguments {
+                based_on: cx.state.specs.last()?.revision,
+                yaml: next.to_yaml(),
+                why: why.clone(),
+            }),
+            "the previous arguments are restored".to_owned(),
+        )
+        .automatic(Action::RollBackArguments, &host.name, why),
+    )
 }
 
 /// The host's report, if it is fresh and has this argument revision.
@@ -489,7 +545,8 @@ fn unhealthy_reason(
         let waits = found.state == ComponentState::Waiting && found.name != ComponentName::Etcd;
         let stuck = does_not_serve(report, found)
             && failing.iter().any(|name| can_affect(*name, found.name));
-        fails || stuck || (waits && !failing.is_empty()) || awaits_quota(cx, found)
+        let busy = is_busy(cx, host, found) || suffers_from_overload(cx, found);
+        fails || stuck || busy || (waits && !failing.is_empty()) || awaits_quota(cx, found)
     };
     let mut unhealthy = report.components.iter().filter(|found| !is_healthy(found));
     let found = unhealthy.find(|found| !exempt(found))?;

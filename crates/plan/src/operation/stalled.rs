@@ -18,7 +18,9 @@ pub(super) fn problem(cx: &ClusterCx<'_>, run: &Run<'_>) -> Option<Problem> {
         return None;
     }
     let cause = match next(cx, run) {
-        Step::Do(Effect::Propose(_), _) | Step::Passed | Step::Fail(_) => return None,
+        Step::Do(Effect::Propose(_), _) | Step::Automatic(..) | Step::Passed | Step::Fail(_) => {
+            return None;
+        }
         Step::Wait(cause, _) | Step::Do(_, cause) => cause,
     };
     let (kind, way_out) = (run.kind.as_str(), table(run.kind).way_out);

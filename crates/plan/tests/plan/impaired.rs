@@ -1,10 +1,11 @@
 //! Half-broken hosts and links: what moves, what does not, and what the status says.
 
+mod calm;
 mod world;
 
 use khactl_model::health::Avoided;
 use khactl_model::status::ClusterStatus;
-use khactl_plan::health::{Traffic, describe};
+use khactl_plan::health::{MovableRole, Need, Succession, Traffic, describe, successor};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use std::collections::BTreeMap;
@@ -112,7 +113,8 @@ fn a_witness_that_alone_reaches_both_rooms_leads_and_stays() {
     assert_eq!((world.holder, world.leader, world.moves.len()), (1, 3, 1));
     let (health, state) = (&world.health[&3], &world.cluster.state);
     assert!(health.impaired.is_empty());
-    assert!(!health.leads_as_well(state, Traffic::Etcd, 1, 3));
+    let facts = Succession::new(state, health, 3, Need::AsGood, state.staying().collect());
+    assert!(successor(MovableRole::Leader(Traffic::Etcd), &facts).is_none());
     assert_eq!(
         (world.health[&1].relay(1), health.relay(3)),
         (Some(3), None)
@@ -222,7 +224,7 @@ fn only_the_impaired_host_itself_may_be_stopped() {
     assert_eq!(blocked(1), None);
     assert_eq!(
         blocked(3).unwrap(),
-        "the quorum would depend on cp1, which is impaired"
+        "the quorum would depend on cp1, which is impaired; to accept slow or failed writes meanwhile, set spec.failover.impairedHosts to report"
     );
     let mut five = World::new(5, false);
     five.set(&[Disk(1)]);
@@ -362,7 +364,7 @@ fn faults(hosts: u64) -> impl Strategy<Value = Vec<Fault>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: if std::env::var_os("KHACTL_ALL").is_some() { 3_000 } else { 150 }, rng_seed: RngSeed::Fixed(70), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: if std::env::var_os("KHACTL_ALL").is_some() { 3_000 } else { 600 }, rng_seed: RngSeed::Fixed(70), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn a_placement_that_serves_is_reached_and_kept(
@@ -381,7 +383,7 @@ proptest! {
         prop_assert!(!possible || world.serves(world.holder, world.leader), "VIP on {}, leader {}", world.holder, world.leader);
         // Long enough for a passing mark to expire.
         world.pass(20_000);
-        prop_assert!(!possible || world.moves.len() == moves, "{:?}", world.moves);
+        prop_assert!(world.moves.len() == moves, "{:?}", world.moves);
         prop_assert!(world.moves.len() <= 5, "{:?}", world.moves);
         prop_assert!(world.health.values().all(|health| health.impaired.len() <= ids.len() / 2));
     }

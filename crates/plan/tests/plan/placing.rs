@@ -165,6 +165,18 @@ fn the_holder_stays_if_no_host_is_fit() {
 }
 
 #[test]
+fn a_silence_does_not_count_as_time_in_which_the_holder_was_unfit() {
+    let mut run = Run::new(false, 1);
+    run.ticks(10, |_| true);
+    for _ in 0..10 {
+        run.tick(|_| true, |id| id == 2);
+    }
+    run.ticks(1, |id| id != 1);
+    run.ticks(MINUTE, |_| true);
+    assert_eq!(run.moves, []);
+}
+
+#[test]
 fn a_silent_host_gets_nothing() {
     let mut run = Run::new(true, 1);
     for _ in 0..MINUTE {

@@ -1,8 +1,8 @@
 //! Gives up each of this host's roles that the assessment assigns to another host. No role waits for another.
 
-use khactl_model::event::{self, Event};
+use khactl_model::automation::Action;
 use khactl_model::state::{ClusterState, Host};
-use khactl_plan::health::{Handover, Health, Pacing, Traffic};
+use khactl_plan::health::{Handover, Health, Traffic};
 
 use super::{hurry, step_down};
 use crate::state::agent::Agent;
@@ -15,6 +15,7 @@ pub(super) async fn run(agent: &Agent, member: &Member) {
     let (own_id, mut spec) = (member.cluster.record.host_id, CurrentSpec::default());
     let vip = give_up(
         member,
+        Action::MoveVip,
         "the VIP",
         |health, state| {
             let holds = member
@@ -26,7 +27,7 @@ pub(super) async fn run(agent: &Agent, member: &Member) {
                 .is_some_and(|fact| fact.holding);
             health.next_holder(state, &*spec.of(state).filter(|_| holds)?, own_id)
         },
-        |to| async move {
+        |to, _| async move {
             own_hand_over(&member.cluster.config, to.id)
                 .await
                 .map_err(|error| error.cause)
@@ -34,62 +35,61 @@ pub(super) async fn run(agent: &Agent, member: &Member) {
     );
     let etcd = give_up(
         member,
+        Action::MoveEtcdLeader,
         "etcd's leadership",
         |health, state| {
             health
                 .next_leader(state, Traffic::Etcd, own_id)
                 .filter(|_| health.etcd_leader() == Some(own_id))
         },
-        |to| async move { step_down::etcd(agent, member, &to).await.map(|()| true) },
+        |to, why| async move {
+            step_down::etcd_because(agent, member, &to, Some(why.as_str()))
+                .await
+                .map(|()| true)
+        },
     );
     let agents = give_up(
         member,
+        Action::MoveAgentsLeader,
         "the agents' leadership",
         |health, state| {
             health
                 .next_leader(state, Traffic::Agents, own_id)
                 .filter(|_| member.cluster.raft.is_leader())
         },
-        |to| async move { step_down::agents(member, to.id).await.map(|()| true) },
+        |to, _| async move { step_down::agents(member, to.id).await.map(|()| true) },
     );
     tokio::join!(vip, etcd, agents);
 }
 
-/// `hand_over` returns whether this host still had the role.
+/// `hand_over` gets the successor and the evidence, and returns whether this host still had the role.
 async fn give_up<F: Future<Output = Result<bool, String>>>(
     member: &Member,
+    action: Action,
     role: &str,
     mut wanted: impl FnMut(&Health, &ClusterState) -> Option<Handover>,
-    hand_over: impl Fn(Host) -> F,
+    hand_over: impl Fn(Host, String) -> F,
 ) {
-    let (mut assessment, mut pacing) = (member.health.assessment.subscribe(), Pacing::default());
+    let mut assessment = member.health.assessment.subscribe();
     let own = &member.cluster.record.host_name;
     while assessment.changed().await.is_ok() {
         let state = member.cluster.state();
         let Some(Handover { to, why }) = wanted(&member.health.current(), &state) else {
             continue;
         };
-        let Some(to) = state
-            .host_by_id(to)
-            .filter(|_| pacing.admits(time::boot_ms()))
-        else {
+        let Some(to) = state.host_by_id(to) else {
+            continue;
+        };
+        let Some(permit) = member.permit(action, own, &why) else {
             continue;
         };
         hurry(member);
-        let outcome = hand_over(to.clone()).await;
-        pacing.finished(time::boot_ms());
+        let outcome = hand_over(to.clone(), why.clone()).await;
+        member.automation.gate().finished(&permit, time::boot_ms());
         match outcome {
             Ok(true) => {
                 tracing::warn!(to = to.name, why, "gave up {role}");
-                member.monitoring.record(Event {
-                    cause: why,
-                    ..Event::new(
-                        time::wall_ms(),
-                        own,
-                        event::ROLE_MOVED,
-                        format!("{own} gave up {role}"),
-                    )
-                });
+                member.acted(permit, own, format!("{own} gave up {role}"));
             }
             Ok(false) => {}
             Err(error) => tracing::warn!(to = to.name, why, error, "could not give up {role}"),

@@ -2,6 +2,7 @@
 //! one attempt the leader falls silent, if the other voters confirm that they can elect a new one without it.
 
 use khactl_errors::chain;
+use khactl_model::automation::Action;
 use khactl_model::component::ComponentName;
 use khactl_model::state::Host;
 use khactl_plan::health::Traffic;
@@ -43,8 +44,19 @@ pub(super) fn resume_etcd(agent: &Agent) {
     );
 }
 
-/// Ends the leadership of this host's etcd member, in favor of `successor` if possible. Succeeds if it does not lead.
+/// Moves etcd's leadership on an operator's command, which the gate never refuses.
 pub(crate) async fn etcd(agent: &Agent, member: &Member, successor: &Host) -> Result<(), String> {
+    etcd_because(agent, member, successor, None).await
+}
+
+/// Ends the leadership of this host's etcd member, in favor of `successor` if possible. Succeeds if it does not lead.
+/// `fault` is the evidence of an automatic move.
+pub(super) async fn etcd_because(
+    agent: &Agent,
+    member: &Member,
+    successor: &Host,
+    fault: Option<&str>,
+) -> Result<(), String> {
     let (cluster, own_id) = (&member.cluster, member.cluster.record.host_id);
     let is_clear = member
         .health
@@ -71,10 +83,22 @@ pub(crate) async fn etcd(agent: &Agent, member: &Member, successor: &Host) -> Re
         return Ok(());
     }
     // Without a fault on this side, the successor is to blame, and an election would not help.
-    let has_fault = health.hosts.contains_key(&own_id) || !is_clear;
+    let has_fault = health.has_host_fault(own_id) || !is_clear;
     if !has_fault || !health.elects_without(&cluster.state(), Traffic::Etcd, own_id) {
         return Err(failed);
     }
+    let own = &cluster.record.host_name;
+    let permit = match fault {
+        Some(fault) => {
+            let evidence = format!("{fault}; the transfer failed: {failed}");
+            Some(
+                member
+                    .permit(Action::PauseEtcd, own, &evidence)
+                    .ok_or(&failed)?,
+            )
+        }
+        None => None,
+    };
     // A pause needs no disk, unlike a restart, and the member loses nothing.
     let (_, process) = agent
         .processes
@@ -94,6 +118,10 @@ pub(crate) async fn etcd(agent: &Agent, member: &Member, successor: &Host) -> Re
             || !health.elects_without(&cluster.state(), Traffic::Etcd, own_id)
     });
     let _ = timeout(SILENCE_MAX, ended).await;
+    drop(paused);
+    if let Some(permit) = permit {
+        member.acted(permit, own, format!("{own} paused etcd for an election"));
+    }
     match member.health.current().etcd_leader() {
         Some(leader) if leader != own_id => Ok(()),
         _ => Err(format!(

@@ -1,0 +1,123 @@
+//! The choice of a successor, and what an overload or a pause holds back.
+
+use khactl_errors::codes;
+use khactl_model::command::Command;
+use khactl_model::component::ComponentName;
+use khactl_model::facts::{CauseFact, ComponentState, CrashFact};
+use khactl_model::health::Demand;
+use khactl_plan::effect::Effect;
+use khactl_plan::health::{
+    Cause, Health, Mark, MovableRole, Need, Overload, Slowness, Succession, Traffic, successor,
+};
+use khactl_plan::{ClusterCx, plan_cluster};
+use std::sync::Arc;
+
+use super::after;
+use super::world::Fault::Disk;
+use crate::fake::FakeCluster;
+
+fn overloaded() -> Health {
+    let fault = Overload {
+        check_ms: 3_000,
+        demand: Demand::default(),
+    };
+    Health {
+        overloaded: (1..=3)
+            .map(|id| {
+                (
+                    id,
+                    Mark {
+                        fault,
+                        is_active: true,
+                    },
+                )
+            })
+            .collect(),
+        ..Health::default()
+    }
+}
+
+#[test]
+fn a_slow_api_server_is_avoided_and_moves_no_role() {
+    let world = after(&[Disk(1)], false);
+    let (mut health, state) = (world.health[&1].clone(), &world.cluster.state);
+    health.hosts.get_mut(&1).unwrap().fault = Cause::ApiServer(Slowness::Stuck { ms: 900 });
+    assert!(health.avoided(state, 2).contains_key(&1));
+    assert_eq!(health.next_holder(state, &world.cluster.spec, 1), None);
+    assert_eq!(health.next_leader(state, Traffic::Etcd, 1), None);
+    assert_eq!(health.next_leader(state, Traffic::Agents, 1), None);
+    assert_eq!(health.blocks_stop(state, 2), None);
+}
+
+#[test]
+fn an_impaired_host_is_the_last_resort_and_a_comparison_overrules_a_wrong_suspicion() {
+    let world = after(&[Disk(2)], false);
+    let (mut health, state) = (world.health[&1].clone(), &world.cluster.state);
+    let next = |health: &Health, traffic: Traffic, suspects: &[u64]| {
+        let mut facts = Succession::new(state, health, 1, Need::Any, state.staying().collect());
+        facts.suspects.extend(suspects);
+        successor(MovableRole::Leader(traffic), &facts).map(|host| host.id)
+    };
+    assert_eq!(next(&health, Traffic::Agents, &[]), Some(3));
+    let third = Arc::make_mut(&mut health.observations.get_mut(&3).unwrap().0);
+    third.is_full = true;
+    third.suspect_data = [1, 2, 3].into();
+    assert_eq!(next(&health, Traffic::Agents, &[]), Some(2));
+    assert_eq!(next(&health, Traffic::Etcd, &[]), None);
+    assert_eq!(next(&health, Traffic::Etcd, &[1]), Some(3));
+}
+
+#[test]
+fn a_restart_that_is_held_back_does_not_delay_an_operators_maintenance() {
+    let mut cluster = FakeCluster::at_level(2, 3);
+    cluster.set_maintenance("cp1", true);
+    let mut reports = cluster.reports();
+    for component in &mut reports.get_mut(&2).unwrap().0.components {
+        component.ran_ms = 301 * 24 * 3_600_000;
+    }
+    let paused = Health {
+        is_paused: true,
+        ..Health::default()
+    };
+    for (health, restarts) in [
+        (Health::none(), true),
+        (&paused, false),
+        (&overloaded(), false),
+    ] {
+        let plan = cluster.with_reports(&reports, |cx| plan_cluster(&ClusterCx { health, ..*cx }));
+        let expected = if restarts { "restarts" } else { "leadership" };
+        assert!(plan.status.why().contains(expected), "{plan:?}");
+    }
+}
+
+#[test]
+fn a_rollout_waits_for_a_broken_api_server_but_not_for_a_busy_one() {
+    let mut cluster = FakeCluster::at_level(2, 3);
+    cluster.propose(cluster.change_of_arguments("max-requests-inflight: '20'"));
+    let mut reports = cluster.reports();
+    for component in &mut reports.get_mut(&2).unwrap().0.components {
+        if component.name == ComponentName::KubeApiserver {
+            component.state = ComponentState::Starting;
+        } else if component.name == ComponentName::KubeScheduler {
+            let cause = CauseFact {
+                code: codes::CRASH_LEASE_LOST.to_owned(),
+                text: String::new(),
+                advice: String::new(),
+            };
+            component.state = ComponentState::BackOff;
+            component.crash = Some(CrashFact {
+                ends: 2,
+                cause: Some(cause),
+                ..CrashFact::default()
+            });
+        }
+    }
+    for (health, proceeds) in [(Health::none(), false), (&overloaded(), true)] {
+        let plan = cluster.with_reports(&reports, |cx| plan_cluster(&ClusterCx { health, ..*cx }));
+        let drains = matches!(
+            plan.effects[..],
+            [Effect::Propose(Command::DrainHost { .. })]
+        );
+        assert_eq!(drains, proceeds, "{plan:?}");
+    }
+}
