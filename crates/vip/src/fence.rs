@@ -1,4 +1,4 @@
-//! Self-fencing: decides when to kill this host's controller-manager and scheduler because no majority of the lease members has
+//! Self-fencing: decides when to stop or kill this host's controller-manager and scheduler because no majority of the lease members has
 //! responded for [`SILENCE`]. The lease thread does the I/O and passes in the time (`CLOCK_BOOTTIME`, in nanoseconds). The rules and
 //! the safety argument are in docs/internals/fence.md.
 //!
@@ -8,6 +8,9 @@
 //!     │                                                             ▲
 //!     └── in a new khavip's first process list  ────────────────────┘
 //! ```
+//!
+//! An [`Order`] can exempt a standby, or have an armed process stopped instead. A stopped process is armed again when khad has renewed
+//! its Lease, and is killed if that takes too long.
 //!
 //! For the processes in a new khavip's first configuration, the timeout counts from the predecessor's recorded contact time, or from
 //! boot if there is none.
@@ -21,7 +24,7 @@ pub use process::ProcessId;
 
 const MS: u64 = 1_000_000;
 
-/// F: armed processes are killed this long after the last query that a majority answered was sent.
+/// F: armed processes are stopped or killed this long after the last query that a majority answered was sent.
 pub const SILENCE: u64 = 1_000 * MS;
 
 /// Four consecutive queries may be lost.
@@ -38,10 +41,23 @@ pub const FENCED_MAX: usize = 4;
 /// The number of recent queries to track: more than are sent within [`SILENCE`].
 const QUERIES_MAX: usize = 8;
 
+/// How khad wants a process to be fenced. The default kills it after [`SILENCE`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Order {
+    /// No other host relies on this process being fenced.
+    pub standby: bool,
+    /// Until this long after the last contact, the process is only stopped.
+    pub kill_after: u64,
+    /// A contact time that khad had read before it renewed the process's Lease; 0 if there is none.
+    pub renewed_after: u64,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
+    Standby,
     Waiting,
     Armed,
+    Stopped { kill_at: u64 },
     Killed,
 }
 
@@ -52,13 +68,22 @@ struct Entry {
     since: u64,
     /// The start of its timeout, unless there is a later contact.
     counts_from: u64,
+    kill_after: u64,
     state: State,
 }
 
 impl Entry {
-    /// When it is to be killed, if there is no later contact.
-    fn due(&self, contact: u64) -> u64 {
-        contact.max(self.counts_from).saturating_add(SILENCE)
+    /// When it is to be stopped or killed, if there is no later contact. `None` unless it is armed or stopped.
+    fn due(&self, contact: u64) -> Option<u64> {
+        match self.state {
+            State::Armed => Some(contact.max(self.counts_from).saturating_add(SILENCE)),
+            State::Stopped { kill_at } => Some(kill_at),
+            State::Standby | State::Waiting | State::Killed => None,
+        }
+    }
+
+    fn is_stopped(&self) -> bool {
+        matches!(self.state, State::Stopped { .. })
     }
 }
 
@@ -67,8 +92,9 @@ impl Entry {
 pub struct ProcessView {
     /// PID 0 marks an unused entry.
     pub process: ProcessId,
-    /// It will be killed when a majority is silent.
+    /// It cannot run while a majority is silent.
     pub armed: bool,
+    pub stopped: bool,
     pub killed: bool,
 }
 
@@ -90,7 +116,7 @@ pub struct FenceView {
 }
 
 /// The fencing state machine. Fixed size, because the lease thread must not allocate.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Fence {
     own: u64,
     members: Configuration,
@@ -174,11 +200,35 @@ impl Fence {
                         process,
                         since: now,
                         counts_from,
+                        kill_after: 0,
                         state,
                     }),
             );
         }
         self.update_contact(now);
+    }
+
+    /// Applies khad's order for a listed process. Returns whether the process is to be resumed now (F13).
+    pub(crate) fn order(&mut self, process: ProcessId, order: Order, now: u64) -> bool {
+        let is_renewed = (1..=self.contact).contains(&order.renewed_after)
+            && now < order.renewed_after.saturating_add(SILENCE);
+        let mut entries = self.entries.iter_mut().flatten();
+        let Some(entry) = entries.find(|entry| entry.process == process) else {
+            return false;
+        };
+        entry.kill_after = order.kill_after;
+        match entry.state {
+            State::Stopped { kill_at } if is_renewed && now < kill_at => {
+                entry.state = State::Armed;
+                return true;
+            }
+            State::Waiting | State::Armed if order.standby => entry.state = State::Standby,
+            State::Standby if !order.standby => {
+                (entry.state, entry.since, entry.counts_from) = (State::Waiting, now, now);
+            }
+            _ => {}
+        }
+        false
     }
 
     /// If a query to all other members is due, returns its sequence number. `now` counts as its send time, so it must be read before
@@ -207,29 +257,45 @@ impl Fence {
         self.update_contact(now);
     }
 
-    /// The processes to kill now, with their indexes. Call this before handling any input, so that a late response cannot cancel an
-    /// expired timeout.
+    /// The processes to kill now, with their indexes. Those that only need to be stopped join [`Self::stopped`]. Call this before
+    /// handling any input, so that a late response cannot cancel an expired timeout.
     pub(crate) fn overdue(&mut self, now: u64) -> impl Iterator<Item = (usize, ProcessId)> + use<> {
         self.update_contact(now);
-        let (contact, alone, free) = (self.contact, self.is_alone(), now >= self.not_before);
-        self.entries
-            .into_iter()
-            .enumerate()
-            .filter_map(|(index, entry)| Some((index, entry?)))
-            .filter(move |(_, entry)| entry.state == State::Armed && free && !alone)
-            .filter(move |(_, entry)| now >= entry.due(contact))
-            .map(|(index, entry)| (index, entry.process))
+        let (contact, free) = (self.contact, now >= self.not_before);
+        let is_due = |entry: &Entry| entry.due(contact).is_some_and(|due| now >= due);
+        for entry in self.entries.iter_mut().flatten() {
+            let kill_at = contact.saturating_add(entry.kill_after);
+            // A process that only a previous khavip has armed is killed.
+            if entry.state == State::Armed
+                && is_due(entry)
+                && contact >= entry.since
+                && now < kill_at
+            {
+                entry.state = State::Stopped { kill_at };
+            }
+        }
+        self.select(&|entry| free && is_due(entry))
     }
 
-    /// The processes that other hosts may assume get killed. A failing lease thread must kill them before it exits.
+    /// The processes that must not run, but may still be resumed.
+    pub(crate) fn stopped(&self) -> impl Iterator<Item = (usize, ProcessId)> + use<> {
+        self.select(&Entry::is_stopped)
+    }
+
+    /// The running processes that other hosts may assume get fenced. A failing lease thread must kill them before it exits.
     pub(crate) fn armed(&self) -> impl Iterator<Item = (usize, ProcessId)> + use<> {
-        let alone = self.is_alone();
-        self.entries
+        self.select(&|entry| entry.state == State::Armed && !self.is_alone())
+    }
+
+    fn select(
+        &self,
+        wanted: &dyn Fn(&Entry) -> bool,
+    ) -> impl Iterator<Item = (usize, ProcessId)> + use<> {
+        let entries = self.entries.map(|entry| entry.filter(wanted));
+        entries
             .into_iter()
             .enumerate()
-            .filter_map(|(index, entry)| Some((index, entry?)))
-            .filter(move |(_, entry)| entry.state == State::Armed && !alone)
-            .map(|(index, entry)| (index, entry.process))
+            .filter_map(|(index, entry)| Some((index, entry?.process)))
     }
 
     /// Records a kill attempt; `done` is false if it failed.
@@ -249,14 +315,13 @@ impl Fence {
 
     /// The earliest time at which there is something to do.
     pub(crate) fn wake(&self) -> u64 {
-        if !self.needs_queries() {
-            return u64::MAX;
-        }
-        let armed = self.entries.iter().flatten();
-        armed
-            .filter(|entry| entry.state == State::Armed)
-            .map(|entry| entry.due(self.contact).max(self.not_before))
-            .fold(self.next_query, u64::min)
+        let asks = self.needs_queries();
+        let entries = self.entries.iter().flatten();
+        entries
+            .filter(|entry| asks || entry.is_stopped())
+            .filter_map(|entry| entry.due(self.contact))
+            .map(|due| due.max(self.not_before))
+            .fold(if asks { self.next_query } else { u64::MAX }, u64::min)
     }
 
     pub(crate) fn view(&self) -> FenceView {
@@ -265,7 +330,10 @@ impl Fence {
             *view = ProcessView {
                 process: entry.process,
                 // Without a confirmed epoch it may be a majority of the wrong hosts that keeps it alive.
-                armed: entry.state == State::Armed && self.confirmed && self.contact >= entry.since,
+                armed: (entry.state == State::Armed || entry.is_stopped())
+                    && self.confirmed
+                    && self.contact >= entry.since,
+                stopped: entry.is_stopped(),
                 killed: entry.state == State::Killed,
             };
         }

@@ -1,7 +1,7 @@
 //! A lease thread together with its address management. They are created and replaced as a unit, because the thread's port is prepared
 //! for one set of addresses.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::address::{Hold, Keeper, Observed, PeerConfig, Port, Target};
 use crate::config::WantedLease;
 use crate::error::VipError;
-use crate::fence::{FencedProcess, ProcessId};
+use crate::fence::{FencedProcess, Order, ProcessId};
 use crate::gate::{GateKind, GateWatch};
 use crate::lease::{
     self, ClientResetGuard, Fitness, LeaseConfig, LeaseHandle, LeaseStatus, Verifier,
@@ -75,7 +75,7 @@ pub(crate) struct Instance {
     link_changes: u64,
     fitness: Fitness,
     /// The process list last sent to the fence, if any.
-    fenced: Option<BTreeSet<ProcessId>>,
+    fenced: Option<BTreeMap<ProcessId, Order>>,
 }
 
 impl Instance {
@@ -153,15 +153,20 @@ impl Instance {
     /// Sends the fence its process list if that changed, omitting exited processes. The first list must be complete or not be sent,
     /// because a process added later is assumed never to have been armed.
     pub(crate) fn fence(&mut self, wanted: &WantedLease) -> Result<(), VipError> {
-        let ids: BTreeSet<ProcessId> = wanted.fenced.keys().copied().collect();
-        if self.fenced.as_ref() == Some(&ids) {
+        let order = |id: &ProcessId| wanted.fence_orders.get(id).copied().unwrap_or_default();
+        let orders: BTreeMap<_, _> = wanted.fenced.keys().map(|id| (*id, order(id))).collect();
+        if self.fenced.as_ref() == Some(&orders) {
             return Ok(());
         }
-        let mut processes = Vec::with_capacity(ids.len());
+        let mut processes = Vec::with_capacity(orders.len());
         let mut failure = None;
         for (id, component) in &wanted.fenced {
             match FencedProcess::open(*id) {
-                Ok(process) => processes.extend(process),
+                Ok(Some(mut process)) => {
+                    process.order = order(id);
+                    processes.push(process);
+                }
+                Ok(None) => {}
                 Err(cause) => {
                     failure = Some(VipError::Fence {
                         component: component.clone(),
@@ -176,7 +181,7 @@ impl Instance {
         }
         self.lease.fence(processes.into());
         // Send the list again next time if a process could not be opened.
-        self.fenced = failure.is_none().then_some(ids);
+        self.fenced = failure.is_none().then_some(orders);
         failure.map_or(Ok(()), Err)
     }
 

@@ -123,7 +123,7 @@ fn a_cluster_of_0_3_is_upgraded_host_by_host_and_downgrades_end_with_level_3() {
     for host in ["cp2", "cp3"] {
         replace(&mixed, host, Version::Current);
     }
-    until("every host reports level 3", SOON, || {
+    until("every host reports the highest level", SOON, || {
         raise("--dry-run").is_ok().then_some(())
     });
     cluster.step("raising the level announces the moves, and turning them off restarts nothing");
@@ -195,6 +195,15 @@ fn the_vip_moves_between_versions(name: &str, released: Version) {
     assert!(answers.between(from, to).count() > 4, "too few holders");
     let overlaps = answers.overlaps(from, to);
     assert!(overlaps.is_empty(), "{overlaps:?}");
+    if released == Version::V0_4 {
+        let raise = || cluster.khactl("cp1", &["upgrade", "features", "--yes"]);
+        raise().refused_with("KHA2341");
+        replace(&mixed, "cp3", Version::Current);
+        until("the level is raised", SOON, || {
+            raise().is_ok().then_some(())
+        });
+        the_released_version_refuses_the_raised_log(&mixed, released);
+    }
 }
 
 #[test]
@@ -274,7 +283,7 @@ fn a_new_leader_writes_only_what_old_hosts_read(mixed: &MixedCluster) {
     let before = cluster.active_spec("cp3");
     let answer = format!("{:?}", cluster.propose_newer_spec("cp1"));
     for part in [
-        "spec.vip.newField requires feature level 3",
+        "spec.vip.newField requires feature level 4",
         "cp2 (khad 0.1.0)",
         "khactl upgrade features",
     ] {
@@ -343,8 +352,8 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
     lead(cluster, "cp1", HOSTS);
     for (option, applied, level) in [
         ("--dry-run", false, 0),
-        ("--yes", true, 3),
-        ("--yes", false, 3),
+        ("--yes", true, 4),
+        ("--yes", false, 4),
     ] {
         let output = cluster.khactl("cp2", &["upgrade", "features", option]).ok();
         assert!(

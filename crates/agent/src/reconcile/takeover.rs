@@ -1,5 +1,5 @@
 //! Lets another kube-controller-manager or kube-scheduler become leader before the Lease of a dead one expires. `own` handles this
-//! host's processes, and `lost` those of a lost host. Both observe the Lease, let `khactl_plan::failover::takeover` decide, and at most clear it.
+//! host's processes, and `lost` those of a lost host. Both observe the Lease, let `khactl_plan::failover::takeover` decide, and clear or renew it.
 //! Nothing waits for them, in particular no component start.
 
 mod lost;
@@ -11,8 +11,12 @@ use khactl_host::files;
 use khactl_host::leader_lease::LeaseClient;
 use khactl_host::tls::TlsMaterial;
 use khactl_model::component::ComponentName;
-use khactl_model::leader_lease::ELECTING;
+use khactl_model::facts::ProcessFact;
+use khactl_model::leader_lease::{ELECTING, FenceOrder};
+use khactl_model::spec::ValidSpec;
 use khactl_model::state::Key;
+use khactl_plan::failover::takeover::kill_after_ms;
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +35,21 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
         own::spawn(agent, member, component);
     }
     lost::spawn(agent, member);
+}
+
+/// How khavip is to fence these processes.
+pub(crate) fn fence_orders(
+    member: &Member,
+    spec: &ValidSpec,
+    processes: &BTreeMap<ComponentName, ProcessFact>,
+) -> BTreeMap<ComponentName, FenceOrder> {
+    let level = member.cluster.state().feature_level;
+    let orders = ELECTING.into_iter().filter_map(|name| {
+        let mut order = member.identities.order(name, processes.get(&name)?);
+        order.kill_after_ms = kill_after_ms(spec, name, level);
+        Some((name, order))
+    });
+    orders.collect()
 }
 
 /// The kernel's hostname, as the local components see it.

@@ -1,8 +1,11 @@
 //! Maps local component processes to the Lease holder identity observed while they ran. Reported along with the fence, it shows other
-//! hosts which holder self-fencing will kill. A later process has a different identity.
+//! hosts which holder self-fencing will stop. A later process has a different identity.
+//!
+//! A process without an entry is fenced, because a previous khad may have reported its identity.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{FencedComponent, ProcessFact};
+use khactl_model::leader_lease::FenceOrder;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -14,18 +17,88 @@ pub struct Identities(Mutex<BTreeMap<ComponentName, Observation>>);
 struct Observation {
     pid: u32,
     start_ticks: u64,
-    holder: String,
+    /// `None` for a standby.
+    holder: Option<String>,
+    /// khavip has armed the process since it was last a standby.
+    is_armed: bool,
+    renewed_after_ns: u64,
+}
+
+impl Observation {
+    fn standby(process: &ProcessFact) -> Self {
+        Self {
+            pid: process.pid,
+            start_ticks: process.start_ticks,
+            holder: None,
+            is_armed: false,
+            renewed_after_ns: 0,
+        }
+    }
+
+    fn is_of(&self, pid: u32, start_ticks: u64) -> bool {
+        (self.pid, self.start_ticks) == (pid, start_ticks)
+    }
 }
 
 impl Identities {
-    /// Records that `holder`, an identity of this machine, held the Lease before `process` was confirmed to be running.
-    pub fn seen(&self, component: ComponentName, process: &ProcessFact, holder: &str) {
-        let seen = Observation {
-            pid: process.pid,
-            start_ticks: process.start_ticks,
-            holder: holder.to_owned(),
-        };
-        self.known().insert(component, seen);
+    /// Records that no identity of this process can be in a report (F11).
+    pub fn stands_by(&self, component: ComponentName, process: &ProcessFact) {
+        self.known()
+            .insert(component, Observation::standby(process));
+    }
+
+    /// Records that `holder`, an identity of this machine, held the Lease before `process` was confirmed to be running. Returns
+    /// whether that is new.
+    pub fn seen(&self, component: ComponentName, process: &ProcessFact, holder: &str) -> bool {
+        let mut known = self.known();
+        let seen = known
+            .entry(component)
+            .or_insert_with(|| Observation::standby(process));
+        if !seen.is_of(process.pid, process.start_ticks) {
+            *seen = Observation::standby(process);
+        }
+        seen.holder.replace(holder.to_owned()).as_deref() != Some(holder)
+    }
+
+    /// Records that the Lease of the process last seen was renewed after khavip had shown this contact time (F13).
+    pub fn renewed(&self, component: ComponentName, contact_ns: u64) {
+        if let Some(seen) = self.known().get_mut(&component) {
+            seen.renewed_after_ns = contact_ns;
+        }
+    }
+
+    /// What khavip needs to know of a process, apart from the spec's deadline.
+    pub fn order(&self, component: ComponentName, process: &ProcessFact) -> FenceOrder {
+        let known = self.known();
+        let seen = known
+            .get(&component)
+            .filter(|seen| seen.is_of(process.pid, process.start_ticks));
+        FenceOrder {
+            standby: seen.is_some_and(|seen| seen.holder.is_none()),
+            kill_after_ms: 0,
+            renewed_after_ns: seen.map_or(0, |seen| seen.renewed_after_ns),
+        }
+    }
+
+    /// Records that khavip has these orders and has armed these processes. Returns whether there is a new identity to report.
+    pub fn confirm(
+        &self,
+        orders: &BTreeMap<ComponentName, FenceOrder>,
+        armed: &[FencedComponent],
+    ) -> bool {
+        let (mut known, mut is_new) = (self.known(), false);
+        for process in armed {
+            if let Some(seen) = known.get_mut(&process.name)
+                && seen.is_of(process.pid, process.start_ticks)
+                && seen.holder.is_some()
+                && orders
+                    .get(&process.name)
+                    .is_some_and(|order| !order.standby)
+            {
+                is_new |= !std::mem::replace(&mut seen.is_armed, true);
+            }
+        }
+        is_new
     }
 
     /// Fills in the observed identity of each process.
@@ -34,8 +107,8 @@ impl Identities {
         for process in fenced {
             let seen = known
                 .get(&process.name)
-                .filter(|seen| (seen.pid, seen.start_ticks) == (process.pid, process.start_ticks));
-            process.identity = seen.map(|seen| seen.holder.clone());
+                .filter(|seen| seen.is_armed && seen.is_of(process.pid, process.start_ticks));
+            process.identity = seen.and_then(|seen| seen.holder.clone());
         }
     }
 
@@ -73,7 +146,16 @@ mod tests {
             quick_exits: 0,
             unexpected_exits: khactl_model::facts::UnexpectedExits::default(),
         };
+        let orders = || BTreeMap::from([(NAME, identities.order(NAME, &process))]);
+        assert!(!orders()[&NAME].standby, "an adopted process may lead");
+        identities.stands_by(NAME, &process);
+        let outdated = orders();
         identities.seen(NAME, &process, "cp1_a");
+        let mut armed = [fenced(70, 9)];
+        assert!(!identities.confirm(&outdated, &armed));
+        identities.complete(&mut armed);
+        assert_eq!(armed[0].identity, None, "khavip takes it for a standby");
+        assert!(identities.confirm(&orders(), &armed));
         for (pid, start_ticks, identity) in [(70, 9, Some("cp1_a")), (71, 9, None), (70, 10, None)]
         {
             let mut reported = [fenced(pid, start_ticks)];

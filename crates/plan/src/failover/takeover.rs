@@ -1,8 +1,8 @@
 //! Decides when to clear the leader election Lease of a dead controller manager or scheduler, so that another instance can lead before
 //! it expires. The process would have done the same in a graceful shutdown.
 //!
-//! The holder must be proven dead: either this host has observed its own process exit ([`evaluate_own_exit`]), or a lost host's khavip must
-//! have killed it by now ([`evaluate_lost_host`], docs/internals/fence.md). Otherwise the Lease is left to expire. No wall clocks are compared, and the
+//! The holder must be proven unable to act: either this host has observed its own process exit ([`evaluate_own_exit`]), or a lost host's khavip must
+//! have stopped it by now ([`evaluate_lost_host`], docs/internals/fence.md). Otherwise the Lease is left to expire. No wall clocks are compared, and the
 //! update is conditional on the resource version that was evaluated.
 
 mod history;
@@ -20,6 +20,24 @@ pub use history::LeaseHistory;
 pub use lost::{Armed, Fenced, LostCx, PeerSilence, SILENCE_MS, evaluate_lost_host};
 pub use own::{OwnExit, evaluate_own_exit};
 pub use stale_leader::StaleLeaderCheck;
+
+/// From this feature level on, every agent that may clear a Lease allows for a holder that is resumed.
+const RESUME_LEVEL: u32 = 4;
+/// A leader is resumed up to a second after khad has renewed its Lease, and standbys compare renewal times in whole seconds.
+const RESUME_MARGIN_MS: u32 = 2_000;
+
+/// Until how long after its host's last contact a leader is only stopped; 0 if it must be killed instead.
+pub fn kill_after_ms(spec: &ValidSpec, component: ComponentName, feature_level: u32) -> u32 {
+    let times = spec.control_plane.leader_election(component);
+    let margin_ms = times
+        .lease_duration_ms
+        .saturating_sub(times.renew_deadline_ms);
+    if feature_level >= RESUME_LEVEL && margin_ms >= RESUME_MARGIN_MS {
+        times.renew_deadline_ms
+    } else {
+        0
+    }
+}
 
 /// What to do with a Lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -209,6 +227,18 @@ mod tests {
              bundle: /opt/b\n    {control_plane}\n"
         );
         ClusterSpec::parse(&text).unwrap_or_else(|problems| panic!("{problems}"))
+    }
+
+    #[test]
+    fn a_leader_is_resumed_only_from_level_4_and_with_a_margin() {
+        let after = |text, level| {
+            super::kill_after_ms(&spec(text), super::ComponentName::KubeScheduler, level)
+        };
+        assert_eq!((after("", 3), after("", 4)), (0, 10_000));
+        assert_eq!(
+            after("scheduler: {leaderElection: {renewDeadline: 14s}}", 4),
+            0
+        );
     }
 
     pub(super) fn lease(version: &str, holder: &str) -> LeaderLease {

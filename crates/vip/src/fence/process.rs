@@ -6,6 +6,8 @@ use khactl_sys::pidfd::PidFd;
 use khactl_sys::process_stat::ProcessStat;
 use rustix::process::Signal;
 
+use super::Order;
+
 /// Names a process of this boot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessId {
@@ -19,6 +21,7 @@ pub struct ProcessId {
 #[derive(Debug)]
 pub(crate) struct FencedProcess {
     pub(crate) id: ProcessId,
+    pub(crate) order: Order,
     descriptor: PidFd,
 }
 
@@ -33,7 +36,21 @@ impl FencedProcess {
         // Check the start time after opening, so that a match proves that the descriptor refers to this process.
         let matches =
             ProcessStat::of(id.pid).is_some_and(|stat| stat.start_ticks == id.start_ticks);
-        Ok(matches.then_some(Self { id, descriptor }))
+        Ok(matches.then_some(Self {
+            id,
+            order: Order::default(),
+            descriptor,
+        }))
+    }
+
+    /// Sends SIGSTOP. Returns false if the process may keep running.
+    pub(crate) fn stop(&self) -> bool {
+        self.descriptor.send(Signal::STOP).is_ok()
+    }
+
+    /// Sends SIGCONT. If that fails, the process fails its liveness probe and is restarted.
+    pub(crate) fn resume(&self) {
+        let _ = self.descriptor.send(Signal::CONT);
     }
 
     /// Sends SIGKILL without blocking or allocating. Returns true if the process has exited or is about to.

@@ -1,3 +1,5 @@
+mod resuming;
+
 use khactl_lease::Member;
 use proptest::prelude::*;
 

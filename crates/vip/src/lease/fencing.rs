@@ -1,4 +1,4 @@
-//! Runs self-fencing on the lease thread: passes time and responses to the state machine, and kills the processes that it selects. Does
+//! Runs self-fencing on the lease thread: passes time and responses to the state machine, and signals the processes that it selects. Does
 //! not allocate or block, apart from a small write to tmpfs.
 
 use khactl_lease::Configuration;
@@ -30,17 +30,38 @@ impl Fencing {
 
     /// Replaces the process list. Overdue processes are killed before the list is reported as fenced.
     pub(super) fn guard(&mut self, processes: Box<[FencedProcess]>) {
+        // Nothing could resume a stopped process that is no longer listed.
+        for (index, id) in self.decision.stopped() {
+            if !processes.iter().any(|process| process.id == id) {
+                self.kill(index, id, boottime_ns());
+            }
+        }
         let ids = processes.iter().map(|process| process.id);
         self.decision.guard(ids, boottime_ns());
+        for process in &processes {
+            if self
+                .decision
+                .order(process.id, process.order, boottime_ns())
+            {
+                process.resume();
+            }
+        }
         self.processes = processes;
         self.enforce();
     }
 
-    /// Kills the overdue processes.
+    /// Stops or kills the overdue processes.
     pub(super) fn enforce(&mut self) {
         let now = boottime_ns();
         for (index, id) in self.decision.overdue(now) {
             self.kill(index, id, now);
+        }
+        // The signal is repeated, in case another program has sent SIGCONT.
+        for (index, id) in self.decision.stopped() {
+            let process = self.processes.iter().find(|process| process.id == id);
+            if !process.is_none_or(FencedProcess::stop) {
+                self.kill(index, id, now);
+            }
         }
     }
 
@@ -76,13 +97,19 @@ impl Fencing {
     /// Returns the status, and records its contact time for the next process.
     pub(super) fn report(&mut self) -> FenceView {
         let view = self.decision.view();
-        self.contact_file.note(view.contact);
+        // While a process is stopped, the stored time stays overdue, so that the next khavip kills it.
+        if self.decision.stopped().next().is_none() {
+            self.contact_file.note(view.contact);
+        }
         view
     }
 }
 
 impl Drop for Fencing {
     fn drop(&mut self) {
+        for (index, id) in self.decision.stopped() {
+            self.kill(index, id, boottime_ns());
+        }
         if std::thread::panicking() {
             self.give_up();
         }

@@ -71,7 +71,7 @@ fn a_cluster_of_0_3_with_nodes_is_upgraded_host_by_host_and_no_pod_restarts() {
         cluster
             .khactl("cp1", &["upgrade", "features", "--yes"])
             .ok();
-        cluster.await_status("the level is 3", |status| status.feature_level == 3);
+        cluster.await_status("the level is 4", |status| status.feature_level == 4);
     });
     upgrade("n2");
 

@@ -4,6 +4,7 @@
 use futures::future::join_all;
 use khactl_errors::chain;
 use khactl_host::leader_lease::{Cleared, ReadLease};
+use khactl_model::automation::Action;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::VipFact;
 use khactl_model::leader_lease::ELECTING;
@@ -47,6 +48,8 @@ pub(super) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
         suspects: BTreeSet::new(),
         suspected_ms: 0,
         recheck_at_ms: 0,
+        stopped: Vec::new(),
+        killed_at_ms: time::boot_ms(),
     };
     agent
         .tasks
@@ -100,6 +103,10 @@ struct Watch {
     /// When `suspects` last changed.
     suspected_ms: u64,
     recheck_at_ms: u64,
+    /// The local components that khavip had stopped at the last poll.
+    stopped: Vec<ComponentName>,
+    /// khavip's kills up to this time need no further event.
+    killed_at_ms: u64,
 }
 
 impl Watch {
@@ -107,6 +114,33 @@ impl Watch {
         loop {
             let pause = self.poll().await;
             time::pause(pause).await;
+        }
+    }
+
+    /// Records the events of this host's own fence.
+    fn record_fencing(&mut self, fact: &VipFact) {
+        let member = &self.member;
+        let record = |what: &str| {
+            let host = &member.cluster.record.host_name;
+            let evidence = format!("no majority of the members answered {host} for 1 s");
+            let message = format!("khavip on {host} {what}");
+            member.monitoring.record(Action::FenceController.event(
+                time::wall_ms(),
+                host,
+                message,
+                evidence,
+            ));
+        };
+        for component in &fact.stopped_components {
+            if !self.stopped.contains(component) {
+                record(&format!("paused {component}"));
+                member.wakeups.vip.notify_one();
+            }
+        }
+        self.stopped.clone_from(&fact.stopped_components);
+        if fact.fenced_at_ms > self.killed_at_ms {
+            self.killed_at_ms = fact.fenced_at_ms;
+            record("killed a controller manager or scheduler that may have been leading");
         }
     }
 
@@ -120,6 +154,7 @@ impl Watch {
             return POLL_INTERVAL;
         };
         let told_ms = time::boot_ms();
+        self.record_fencing(&fact);
         let peers = fact.measured.peers.iter();
         let silent = peers.filter(|peer| u64::from(peer.silent_ms) >= SUSPECT_MS);
         let silent: BTreeSet<u64> = silent.map(|peer| peer.host_id).collect();
@@ -220,7 +255,7 @@ fn until_suspected(silent_ms: impl Iterator<Item = u32>) -> Duration {
     Duration::from_millis(SUSPECT_MS - longest.unwrap_or(0)).max(FAST_POLL_INTERVAL)
 }
 
-/// Clears the Lease if the lost host's self-fencing has killed the holder. Returns whether a decision is pending.
+/// Clears the Lease if the lost host's self-fencing has stopped the holder. Returns whether a decision is pending.
 async fn try_clear(
     member: &Member,
     inputs: &Inputs<'_>,
@@ -267,7 +302,12 @@ async fn try_clear(
         tracing::debug!(%component, host, holder, error, "a lost host's Lease was not cleared yet");
         return true;
     }
-    match watched.lease.clear(read, &expected_version).await {
+    let evidence = format!("{host} has been without a majority for at least {SILENCE_MS} ms");
+    match watched
+        .lease
+        .clear(member, read, &expected_version, &evidence)
+        .await
+    {
         Ok(Cleared::Done) => {
             tracing::info!(%component, host, holder, "a lost host's Lease was cleared: self-fencing has stopped the holder");
             false

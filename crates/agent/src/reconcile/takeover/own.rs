@@ -8,16 +8,18 @@
 //! An impaired host stops a process that leads. It may be unable to clear the Lease itself, so once it has seen the exit it tells the
 //! other hosts, and they clear it.
 
+mod fenced;
+
 use khactl_errors::chain;
 use khactl_host::leader_lease::Cleared;
+use khactl_model::automation::Action;
 use khactl_model::component::ComponentName;
-use khactl_model::event::{self, Event};
 use khactl_model::facts::ProcessFact;
 use khactl_model::spec::{Mode, ValidSpec};
 use khactl_plan::failover::takeover::{
     OwnExit, Refusal, StaleLeaderCheck, Verdict, attribution_blocker, evaluate_own_exit,
 };
-use khactl_plan::health::Pacing;
+use khactl_plan::health::Cause;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
 use crate::time;
+use crate::vip::client::VipClient;
 
 /// How often the Lease is read while the local process is or may be the leader. Until its identity is known, no other host can clear
 /// its Lease if this host is lost. This also bounds how long a stale leader acts alongside its successor.
@@ -56,7 +59,8 @@ pub(super) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, component: Compone
         led_elsewhere: false,
         leading: None,
         yielded: None,
-        pacing: Pacing::default(),
+        vip: VipClient::new(&agent.config.vip_socket()),
+        started_ms: time::boot_ms(),
         handled: None,
     };
     // Check before the component can be restarted: an exit that happened while khad was down is still in the registry.
@@ -88,7 +92,9 @@ struct OwnLeaseWatcher {
     leading: Option<(ProcessKey, String)>,
     /// The same for the process that is being stopped because this host is impaired.
     yielded: Option<(ProcessKey, String)>,
-    pacing: Pacing,
+    vip: VipClient,
+    /// A process that started after this time is new: neither this khad nor a previous one has reported it.
+    started_ms: u64,
     /// The last process whose exit was handled.
     handled: Option<ProcessKey>,
 }
@@ -113,6 +119,14 @@ impl OwnLeaseWatcher {
             let dead = tokio::select! {
                 dead = self.wait_for_exit() => Some(dead),
                 _ = changes.changed() => None,
+                () = self.wait_for_stop() => {
+                    if let Err(error) = self.resume_or_kill().await {
+                        tracing::debug!(component = %self.component, error, "the component was not resumed yet");
+                    }
+                    self.member.wakeups.vip.notify_one();
+                    time::pause(RETRY_DELAY).await;
+                    None
+                }
                 () = time::pause(pause) => {
                     if !self.yield_if_impaired() {
                         self.poll_lease().await;
@@ -136,6 +150,10 @@ impl OwnLeaseWatcher {
         let key = key(&process);
         if process.running && self.handled != Some(key) {
             let before = self.current.replace(key);
+            if process.started_at_ms > self.started_ms {
+                self.started_ms = process.started_at_ms;
+                self.exempt(&process);
+            }
             return before.filter(|before| *before != key && self.handled != Some(*before));
         }
         self.current = None;
@@ -192,13 +210,19 @@ impl OwnLeaseWatcher {
             return self.kill_stale_leader(current, &spec).await;
         }
         if machine != Some(self.machine.as_str()) {
+            self.exempt_if_standby(current, &spec).await;
             return self.clear_if_yielded(&read.lease.holder, &spec).await;
         }
         // Check after the read: if the process is still running, the holder cannot be a later process.
         let process = self.process();
         if let Some(process) = process.filter(|found| found.running && key(found) == current) {
             let identities = &self.member.identities;
-            identities.seen(self.component, &process, &read.lease.holder);
+            // No host clears a Lease that cannot be attributed, so its holder needs no fence.
+            if self.is_attributable(&spec)
+                && identities.seen(self.component, &process, &read.lease.holder)
+            {
+                self.member.wakeups.vip.notify_one();
+            }
             self.leading = Some((current, read.lease.holder));
         }
     }
@@ -225,6 +249,8 @@ impl OwnLeaseWatcher {
         let Some(cause) = health
             .active_cause(own.host_id)
             .filter(|_| health.acts && another_serves)
+            // The component reaches the other API servers through the balancer.
+            .filter(|cause| !matches!(cause, Cause::ApiServer(_)))
         else {
             return false;
         };
@@ -233,23 +259,24 @@ impl OwnLeaseWatcher {
             .leading
             .as_ref()
             .is_some_and(|(key, _)| Some(*key) == self.current);
-        if !leads
-            || !self.spec().is_some_and(|spec| self.is_attributable(&spec))
-            || !self.pacing.admits(time::boot_ms())
-        {
+        if !leads || !self.spec().is_some_and(|spec| self.is_attributable(&spec)) {
             return false;
         }
+        let evidence = cause.describe(&name, "the other hosts");
+        let Some(permit) = self.member.permit(
+            Action::StopImpairedController,
+            &component.to_string(),
+            &evidence,
+        ) else {
+            return false;
+        };
         self.yielded = self.leading.take();
         tracing::warn!(%component, "this host is impaired; restarting the component so that another one leads");
-        self.member.monitoring.record(Event {
-            cause: cause.describe(&name, "the other hosts"),
-            ..Event::new(
-                time::wall_ms(),
-                &name,
-                event::ROLE_MOVED,
-                format!("{name} gave up the Lease of {component}"),
-            )
-        });
+        self.member.acted(
+            permit,
+            &name,
+            format!("{name} gave up the Lease of {component}"),
+        );
         // The stop writes a record, which a stuck disk would hold up.
         let agent = Arc::clone(&self.agent);
         self.agent.tasks.spawn("stop an impaired leader", async move {
@@ -273,7 +300,15 @@ impl OwnLeaseWatcher {
             .await
             && read.lease.holder == holder
             && !read.lease.coordinated
-            && let Ok(Cleared::Done) = self.lease.clear(&read, &read.lease.resource_version).await
+            && let Ok(Cleared::Done) = self
+                .lease
+                .clear(
+                    &self.member,
+                    &read,
+                    &read.lease.resource_version,
+                    "its impaired host has stopped it",
+                )
+                .await
         {
             tracing::info!(component = %self.component, holder, "its impaired host has stopped the leader; the Lease was cleared");
         }
@@ -298,15 +333,31 @@ impl OwnLeaseWatcher {
         {
             return;
         }
-        let (component, pid) = (self.component, current.0);
         let why = format!("{} has taken over as leader", read.lease.holder);
+        self.kill_replaced(current.0, &why).await;
+    }
+
+    async fn kill_replaced(&self, pid: u32, why: &str) {
+        let (component, host) = (self.component, &self.member.cluster.record.host_name);
+        let Some(permit) =
+            self.member
+                .permit(Action::StopStaleController, &component.to_string(), why)
+        else {
+            return;
+        };
         tracing::warn!(%component, pid, "{why}, and the component has not noticed; killing it");
         let processes = &self.agent.processes;
         if let Err(error) = processes
-            .stop_hung(component, pid, Duration::ZERO, &why)
+            .stop_hung(component, pid, Duration::ZERO, why)
             .await
         {
             tracing::warn!(%component, pid, error = chain(&error), "the stale leader could not be killed");
+        } else {
+            self.member.acted(
+                permit,
+                host,
+                format!("{component} on {host} was killed, because it had lost its Lease"),
+            );
         }
     }
 
@@ -388,7 +439,16 @@ impl OwnLeaseWatcher {
         let Some(read) = read else {
             return Ok(Outcome::Changed);
         };
-        match self.lease.clear(&read, &expected_version).await? {
+        match self
+            .lease
+            .clear(
+                &self.member,
+                &read,
+                &expected_version,
+                "the process has exited",
+            )
+            .await?
+        {
             Cleared::Done => Ok(Outcome::Cleared(read.lease.holder)),
             Cleared::Conflict => Ok(Outcome::Changed),
         }

@@ -2,11 +2,14 @@
 
 use khactl_errors::chain;
 use khactl_host::leader_lease::{Cleared, LeaseClient, ReadLease};
+use khactl_model::automation::Action;
 use khactl_model::component::ComponentName;
+use khactl_model::state::Host;
 use khactl_plan::failover::takeover::LeaseHistory;
 
 use super::client;
 use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::time;
 
 /// A Lease's client and observation history.
@@ -80,11 +83,25 @@ impl WatchedLease {
         Ok(read)
     }
 
-    /// Clears the Lease if `read` has `expected_version` and the Lease has not been modified since.
+    /// Renews the Lease for its holder. Returns false if it has been modified since `read`.
+    pub(super) async fn renew(&mut self, read: &ReadLease) -> Result<bool, String> {
+        let Some(client) = &mut self.client else {
+            return Ok(false);
+        };
+        let wall_s = u64::try_from(time::wall_ms() / 1_000).unwrap_or(0);
+        client
+            .renew(read, wall_s)
+            .await
+            .map_err(|error| chain(&error))
+    }
+
+    /// Clears the Lease if `read` has `expected_version` and the Lease has not been modified since. Records the event.
     pub(super) async fn clear(
         &mut self,
+        member: &Member,
         read: &ReadLease,
         expected_version: &str,
+        evidence: &str,
     ) -> Result<Cleared, String> {
         if read.lease.resource_version != expected_version {
             return Ok(Cleared::Conflict);
@@ -92,8 +109,20 @@ impl WatchedLease {
         let Some(mut client) = self.client.take() else {
             return Ok(Cleared::Conflict);
         };
+        let component = self.component.to_string();
+        let permit = member
+            .permit(Action::ClearLease, &component, evidence)
+            .ok_or("the action is held back")?;
         let cleared = client.clear(read).await.map_err(|error| chain(&error))?;
         self.client = Some(client);
+        if cleared == Cleared::Done {
+            let host = Host::name_on(read.lease.holder_host().unwrap_or_default());
+            member.acted(
+                permit,
+                &host,
+                format!("the Lease that {component} held on {host} was cleared"),
+            );
+        }
         Ok(cleared)
     }
 }

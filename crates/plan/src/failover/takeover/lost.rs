@@ -1,5 +1,5 @@
-//! The Lease of a lost host. Its process cannot be observed, but its khavip kills the process when no majority of the VIP lease has
-//! answered within the fence timeout (docs/internals/fence.md). A member that received no request has sent no answer. So the process is dead once
+//! The Lease of a lost host. Its process cannot be observed, but its khavip stops the process when no majority of the VIP lease has
+//! answered within the fence timeout (docs/internals/fence.md). A member that received no request has sent no answer. So the process cannot act once
 //! so many members have received nothing from that khavip, for that long, that the rest are not a majority.
 //!
 //! A khad that does not report proves nothing: khavip and the component keep running without it.
@@ -21,6 +21,8 @@ const REPORT_AGE_MS_MAX: u64 = 3_000;
 /// The longest time for which the Lease must be seen unchanged. A live leader renews within `retryPeriod` plus the API's latency. This
 /// is an additional check, not the proof.
 const UNCHANGED_MS_MAX: u32 = 600;
+/// A host that is back is heard within this time, because its khavip sends a query every 200 ms.
+const HEARD_MS: u64 = 250;
 
 /// The fencing state that a host has reported.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -33,7 +35,7 @@ pub struct Armed {
     pub told_ms: u64,
 }
 
-/// A process that is killed when no majority answers its host.
+/// A process that is stopped or killed when no majority answers its host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fenced {
     /// The holder identity with which the process was seen to lead.
@@ -124,7 +126,7 @@ impl LostCx<'_> {
     }
 }
 
-/// Clears the Lease if fencing must have killed its holder.
+/// Clears the Lease if fencing must have stopped its holder.
 pub fn evaluate_lost_host(cx: &LostCx<'_>) -> Verdict {
     let mut specs = std::iter::once(cx.spec).chain(cx.older);
     if let Some(refusal) = specs.find_map(|spec| forbidden(spec, cx.component)) {
@@ -169,6 +171,10 @@ pub fn evaluate_lost_host(cx: &LostCx<'_>) -> Verdict {
     let wanted_ms = UNCHANGED_MS_MAX.min(retry_ms(cx.spec, cx.component));
     if cx.lease_read_ms < from_ms.saturating_add(SILENCE_MS) || unchanged_ms < u64::from(wanted_ms)
     {
+        return Verdict::Wait(Refusal::MayBeRenewed(name()));
+    }
+    // F14: an earlier silence proves nothing about this version, which may be the renewal that resumed the holder.
+    if to_ms < cx.history.unchanged_since_ms().saturating_add(HEARD_MS) {
         return Verdict::Wait(Refusal::MayBeRenewed(name()));
     }
     Verdict::Clear {
@@ -463,6 +469,17 @@ mod tests {
         let mut fixture = Fixture::of(3);
         fixture.lease_read_ms = 11_000;
         assert_eq!(fixture.verdict(), wait);
+    }
+
+    #[test]
+    fn a_silence_that_may_have_ended_before_the_lease_was_read_proves_nothing() {
+        for first_read_ms in [11_400, 11_600] {
+            let mut fixture = Fixture::of(3);
+            fixture.history.note(lease("8", "cp1_a"), first_read_ms);
+            fixture.lease_read_ms = 12_500;
+            let wait = Verdict::Wait(Refusal::MayBeRenewed("cp1".to_owned()));
+            assert_eq!(fixture.verdict(), wait);
+        }
     }
 
     #[test]

@@ -210,6 +210,71 @@ const LEVEL_2_FIELDS: Sections = &[
     ("servingCertificates", &["addresses", "names"]),
 ];
 
+/// The fields that level 3 adds.
+const LEVEL_3_FIELDS: Sections = &[
+    ("spec", &["failover"]),
+    ("failover", &["impairedHosts", "lostNodes"]),
+    ("vip", &["servicePorts", "track"]),
+    ("addons", &["metricsServer"]),
+    ("coredns", &["minVersion"]),
+    (
+        "metricsServer",
+        &[
+            "enabled",
+            "image",
+            "nodeSelector",
+            "replicas",
+            "resources",
+            "tolerations",
+        ],
+    ),
+    (
+        "nodes",
+        &[
+            "containerd",
+            "fencing",
+            "filesId",
+            "kubelet",
+            "mtu",
+            "pools",
+            "protectHosts",
+            "proxy",
+            "registries",
+        ],
+    ),
+    ("containerd", &["runtimes", "selinux", "standardPaths"]),
+    ("runtime", &["binary", "type"]),
+    ("fencing", &["checkCommand", "command", "timeoutSeconds"]),
+    ("nodeKubelet", &["extraArgs"]),
+    (
+        "pool",
+        &[
+            "bundle",
+            "containerd",
+            "kubelet",
+            "labels",
+            "maxUnavailable",
+            "taints",
+        ],
+    ),
+    ("poolKubelet", &["config", "extraArgs"]),
+    (
+        "proxy",
+        &["http", "https", "noProxy", "passwordFile", "username"],
+    ),
+    (
+        "registry",
+        &[
+            "caFile",
+            "certFile",
+            "keyFile",
+            "mirrors",
+            "passwordFile",
+            "username",
+        ],
+    ),
+];
+
 /// The path of the first field at or below `section` that `level` does not read.
 pub(super) fn newer_field(level: usize, section: &str, value: &Value) -> Option<String> {
     if let Value::Array(items) = value {
@@ -217,10 +282,15 @@ pub(super) fn newer_field(level: usize, section: &str, value: &Value) -> Option<
         return items.find_map(|item| newer_field(level, section, item));
     }
     let is_known = |key: &str| {
-        let mut sections = [LEVEL_0_FIELDS, LEVEL_1_FIELDS, LEVEL_2_FIELDS]
-            .into_iter()
-            .take(level + 1)
-            .flatten();
+        let mut sections = [
+            LEVEL_0_FIELDS,
+            LEVEL_1_FIELDS,
+            LEVEL_2_FIELDS,
+            LEVEL_3_FIELDS,
+        ]
+        .into_iter()
+        .take(level + 1)
+        .flatten();
         sections.any(|(name, fields)| *name == section && fields.contains(&key))
     };
     value.as_object()?.iter().find_map(|(key, value)| {
@@ -236,6 +306,12 @@ pub(super) fn newer_field(level: usize, section: &str, value: &Value) -> Option<
             }
             "targets" => below("target"),
             "files" => below("file"),
+            "pools" => below("pool"),
+            "registries" => below("registry"),
+            "runtimes" => below("runtime"),
+            // The add-ons have another section named `kubelet`.
+            "nodes" if key == "kubelet" && is_known(key) => below("nodeKubelet"),
+            "pool" if key == "kubelet" => below("poolKubelet"),
             // The balancer has another section named `limits`.
             "resources" if is_known(key) => below("quantities"),
             _ if is_known(key) => below(key),

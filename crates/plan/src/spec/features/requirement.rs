@@ -97,13 +97,12 @@ fn operation_requirement(kind: OperationKind, entry_level: u32) -> Option<Requir
 /// The level that a stored spec requires. It checks the text, because a newer agent may forward fields that this one lacks.
 pub fn spec_requirement(yaml: &str) -> Option<Requirement> {
     let Ok(tree) = serde_saphyr::from_str::<Value>(yaml) else {
-        return Some(Requirement::new(3, "a spec that is not YAML"));
+        return Some(Requirement::new(4, "a spec that is not YAML"));
     };
-    if let Some(feature) = newer_field(2, "", &tree) {
-        return Some(Requirement::new(3, feature));
-    }
-    if let Some(feature) = newer_field(1, "", &tree) {
-        return Some(Requirement::new(2, feature));
+    for (released, level) in [(3, 4), (2, 3), (1, 2)] {
+        if let Some(feature) = newer_field(released, "", &tree) {
+            return Some(Requirement::new(level, feature));
+        }
     }
     newer_field(0, "", &tree)
         .or_else(|| dual_stack(&tree))
@@ -191,12 +190,16 @@ mod tests {
             (2, "spec.addons.kubeProxy.tolerations"),
             (3, "spec.failover"),
             (3, "spec.vip.track"),
-            (3, "spec.vip.newField"),
-            (3, "spec.network.podCidr.v4"),
-            (3, "spec.backup.targets.config.newField"),
-            (3, "spec.nodes.newField"),
-            (3, "spec.balancer.limits.cpu"),
-            (3, "spec.addons.coredns.resources.limits.connections"),
+            (3, "spec.nodes.kubelet"),
+            (4, "spec.nodes.kubelet.config"),
+            (4, "spec.nodes.pools.gpu.containerd.runtimes.a.newField"),
+            (4, "spec.nodes.registries.quay.newField"),
+            (4, "spec.vip.newField"),
+            (4, "spec.network.podCidr.v4"),
+            (4, "spec.backup.targets.config.newField"),
+            (4, "spec.nodes.newField"),
+            (4, "spec.balancer.limits.cpu"),
+            (4, "spec.addons.coredns.resources.limits.connections"),
         ] {
             let nest = |inner, key| format!("{{{key}: {inner}}}");
             let yaml = path.rsplit('.').fold("1".to_owned(), nest);
@@ -205,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_field_in_a_list_item_or_a_new_shape_in_a_map_requires_level_3() {
+    fn a_new_field_in_a_list_item_or_a_new_shape_in_a_map_requires_level_4() {
         for (yaml, feature) in [
             (
                 "spec: {authentication: {oidc: [{issuer: a}, {newField: 1}]}}",
@@ -216,7 +219,7 @@ mod tests {
                 "spec.nodes.registryMirrors.quay",
             ),
         ] {
-            assert_eq!(spec_requirement(yaml), Some(Requirement::new(3, feature)));
+            assert_eq!(spec_requirement(yaml), Some(Requirement::new(4, feature)));
         }
     }
 
