@@ -5,8 +5,40 @@ pub(crate) mod hub;
 pub(crate) mod local;
 
 use khactl_errors::codes;
+use khactl_model::automation::{Action, HeldBack, Refusal};
 
 use crate::error::AgentError;
+use crate::state::member::Member;
+use crate::time;
+
+/// Each node's name, whether its khanode has confirmed the pause, and what is held back there. Only the leader has the reports.
+pub(crate) fn automation(member: &Member) -> Vec<(String, bool, Vec<HeldBack>)> {
+    let until_ms = member.paused_until_ms().unwrap_or_else(time::wall_ms);
+    let unfenced: Vec<HeldBack> = {
+        let view = member.workloads.leader.borrow();
+        let problems = view.problems.values().flatten();
+        problems
+            .filter(|problem| problem.code == codes::NODE_FENCE_AT_LIMIT)
+            .map(|problem| HeldBack {
+                action: Action::FenceNode.rule().name.to_owned(),
+                subject: problem.host.clone(),
+                evidence: "no member reaches it".to_owned(),
+                reason: Refusal::Limit.name().to_owned(),
+            })
+            .collect()
+    };
+    let (state, facts) = (member.cluster.state(), member.nodes.borrow());
+    let nodes = state.nodes.records.keys().map(|name| {
+        // A node that has fallen silent still has the pause that it has stored.
+        let last = facts.reports.get(name);
+        let is_paused = last.is_some_and(|(report, _)| report.paused_until_ms >= Some(until_ms));
+        let report = facts.report(name, time::boot_ms());
+        let own = report.into_iter().flat_map(|report| &report.held_back);
+        let held = own.chain(unfenced.iter().filter(|held| held.subject == *name));
+        (name.clone(), is_paused, held.cloned().collect())
+    });
+    nodes.collect()
+}
 
 pub(crate) fn disabled(context: &str) -> AgentError {
     AgentError::new(

@@ -15,8 +15,8 @@ pub use pulls::{Proxy, Pulls, Registry, Secret};
 pub use reach::{NodeProbes, Reach, Silence};
 pub use status::{NodeStatus, NodesSummary};
 pub use sync::{
-    Desired, Gate, NetworkConfig, NodeConfig, NodeReport, Peer, SYNC_HOLD_MS, StatefulPods, Trust,
-    overlay_address, overlay_range,
+    Desired, EVENTS_MAX, Gate, NetworkConfig, NodeConfig, NodeReport, Peer, SYNC_HOLD_MS,
+    StatefulPods, Trust, overlay_address, overlay_range,
 };
 
 /// The UDP port of the built-in network.

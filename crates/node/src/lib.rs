@@ -7,6 +7,7 @@
 //!
 //! `runtime` uses only what is stored on the host, so a node starts and keeps running without its control plane.
 
+mod automation;
 mod bundle;
 mod chaining;
 mod components;

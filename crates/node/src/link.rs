@@ -153,6 +153,9 @@ async fn session(node: &Node, endpoint: &str) -> Result<String> {
             check_successor(&trust, &membership.desired.trust)?;
             reboot_from = membership.desired.reboot_from.take();
         }
+        if answer.events_recorded {
+            node.update_report(|next| next.events.retain(|event| !report.events.contains(event)));
+        }
         let stored = store(node, &membership, &answer.peers_json).await;
         let failed = stored.is_err();
         node.set_error("state", stored.err());

@@ -33,7 +33,8 @@ const KUBELET_ENTRIES: [&str; 16] = [
     "pod_status_manager_state",
     "graceful_node_shutdown_state",
 ];
-const DATA_ENTRIES: [&str; 18] = [
+const DATA_ENTRIES: [&str; 19] = [
+    crate::automation::FILE,
     CONSENT,
     crate::saved_images::INDEX,
     "containerd",

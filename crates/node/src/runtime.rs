@@ -16,17 +16,20 @@ use std::time::Duration;
 use khactl_errors::codes;
 use khactl_host::logs;
 use khactl_host::process::{ProcessName, Processes};
+use khactl_model::automation::{Action, Gate};
 use khactl_model::facts::Problem;
-use khactl_model::nodes::Desired;
+use khactl_model::nodes::{Desired, EVENTS_MAX};
 use khactl_overlay::{Health, Network};
-use khactl_plan::node_host::{Daemon, History, Plan, START_TIMEOUT_MS, Selection, plan_node};
-use tokio::sync::watch;
+use khactl_plan::node_host::{
+    Daemon, Facts, History, Permits, Plan, START_TIMEOUT_MS, Selection, plan_node,
+};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::credentials::{self, AGENT_KEY, KUBELET_PEM};
 use crate::error::{Context, Result};
 use crate::state::Node;
-use crate::{bundle, containers, link};
+use crate::{automation, bundle, containers, link};
 use observe::Observation;
 
 pub(crate) const ACTIVE: &str = "active.json";
@@ -44,6 +47,7 @@ struct Runtime {
     network: watch::Sender<Option<Network>>,
     selection: Selection,
     history: History,
+    gate: Gate,
     /// The files that nothing else could restore, as they were at the start.
     originals: Vec<(&'static str, String)>,
     /// Where each log ended when its process was last started.
@@ -75,13 +79,21 @@ pub(crate) async fn start(node: &Arc<Node>, tasks: &mut JoinSet<()>) -> Result<(
         network,
         selection,
         history: History::default(),
+        gate: automation::load(node),
         originals,
         log_starts: BTreeMap::new(),
         log_position: None,
         ports: None,
     };
     tasks.spawn(runtime.run(health));
-    tasks.spawn(khactl_overlay::run(node.config.overlay(), wanted, reporter));
+    let (resets, events) = mpsc::channel(EVENTS_MAX);
+    tasks.spawn(automation::record_all(Arc::clone(node), events));
+    tasks.spawn(khactl_overlay::run(
+        node.config.overlay(),
+        wanted,
+        reporter,
+        resets,
+    ));
     tasks.spawn(crate::consent::run(Arc::clone(node)));
     tasks.spawn(link::run(Arc::clone(node)));
     tasks.spawn(bundle::run(Arc::clone(node)));
@@ -102,6 +114,26 @@ pub(crate) async fn stop(node: &Node, processes: &Processes) -> Result<()> {
 }
 
 impl Runtime {
+    fn plan(&mut self, desired: &Desired, facts: &Facts) -> Plan {
+        let (node, wall_ms) = (&self.node, automation::wall_ms());
+        // A pause may have arrived while the facts were read.
+        let policy = node.membership.borrow().desired.policy(wall_ms);
+        automation::confirm_pause(node);
+        self.history.follow_pause(policy.is_paused);
+        self.history.observe(facts, now_ms());
+        for file in &facts.extensions.drop_ins {
+            if file.applied && !self.history.admits_drop_in(&file.digest) {
+                let message = format!("left out containerd's drop-in {}", file.path);
+                let evidence = "containerd fails, and this is its newest drop-in".to_owned();
+                automation::record(node, Action::RollBackNode.event(0, "", message, evidence));
+            }
+        }
+        let permits = Permits::new(&mut self.gate, policy, wall_ms.unsigned_abs());
+        let plan = plan_node(desired, facts, &self.history, permits, now_ms());
+        node.update_report(|report| report.held_back = self.gate.held_back(wall_ms.unsigned_abs()));
+        plan
+    }
+
     async fn run(mut self, mut health: watch::Receiver<Health>) {
         let node = Arc::clone(&self.node);
         let mut changes = self.processes.changes();
@@ -111,12 +143,21 @@ impl Runtime {
             let membership = node.current();
             let desired = &membership.desired;
             let observed = Box::pin(self.observe(&membership)).await;
-            self.history.observe(&observed.facts, now_ms());
-            let mut plan = plan_node(desired, &observed.facts, &self.history, now_ms());
+            let earlier_gate = self.gate.clone();
+            let mut plan = self.plan(desired, &observed.facts);
             // Reported before the effects, which may take minutes.
             report_selection(&node, desired, &observed, &plan);
             report_stateful_pods(&node, desired, &observed);
             Box::pin(self.execute_all(desired, &observed, &mut plan)).await;
+            // A rebuild that another effect's failure has prevented uses no attempt.
+            if plan
+                .actions
+                .iter()
+                .any(|unused| unused.permit.action() == Action::RebuildContainerd)
+            {
+                self.gate = earlier_gate;
+            }
+            automation::save(&node, &self.gate).await;
             plan.problems
                 .extend(observed.error.map(|error| error.problem("launch")));
 

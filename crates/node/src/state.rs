@@ -135,6 +135,7 @@ impl Node {
         }
         self.store(MEMBERSHIP, &membership).await?;
         self.membership.send_replace(membership);
+        crate::automation::confirm_pause(self);
         self.wake.notify_one();
         Ok(())
     }

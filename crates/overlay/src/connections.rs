@@ -13,12 +13,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use khactl_model::automation::Action;
+use khactl_model::event::Event;
 use khactl_model::nodes::NetworkConfig;
 use khactl_model::spec::AddressPrefix;
 use khactl_netlink::route::octets;
 use khactl_netlink::segment::{bare_ack, checksum};
 use khactl_sys::clock::boottime;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use crate::layout::BRIDGE;
@@ -32,20 +34,31 @@ const PROBE_FOR: Duration = Duration::from_secs(3);
 /// Reading the conntrack table is costly, and a host may be lost for days.
 const IDLE_ROUND: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(wanted: watch::Receiver<Option<Network>>) {
-    let without_lost = |network: Option<&Network>| NetworkConfig {
-        lost: Vec::new(),
-        ..config_of(network)
-    };
-    let servers = follow(wanted.clone(), without_lost, watch_servers);
-    join(servers, follow(wanted, config_of, lost_nodes::run)).await;
+pub(crate) async fn run(wanted: watch::Receiver<Option<Network>>, events: &mpsc::Sender<Event>) {
+    let servers = follow(wanted.clone(), probed_hosts, watch_servers, events);
+    join(servers, follow(wanted, config_of, lost_nodes::run, events)).await;
+}
+
+/// Sets `api_servers` to the hosts to probe. A member reaches itself even while it is cut off, so the witnesses take its place.
+fn probed_hosts(network: Option<&Network>) -> NetworkConfig {
+    let mut config = config_of(network);
+    config.lost.clear();
+    let own = network.map(|network| network.address);
+    let mut others = config.api_servers.clone();
+    others.retain(|server| Some(server.ip()) != own);
+    if others.len() < config.api_servers.len() && others.len() + config.witnesses.len() > 1 {
+        others.extend_from_slice(&config.witnesses);
+        config.api_servers = others;
+    }
+    config
 }
 
 /// Restarts `work` whenever the part of the network that it uses changes.
 async fn follow<F: Future<Output = ()>>(
     mut wanted: watch::Receiver<Option<Network>>,
     part: fn(Option<&Network>) -> NetworkConfig,
-    work: fn(NetworkConfig) -> F,
+    work: fn(NetworkConfig, mpsc::Sender<Event>) -> F,
+    events: &mpsc::Sender<Event>,
 ) {
     loop {
         let config = part(wanted.borrow_and_update().as_ref());
@@ -58,7 +71,7 @@ async fn follow<F: Future<Output = ()>>(
         };
         tokio::select! {
             open = changed => if !open { return; },
-            () = work(config.clone()) => {}
+            () = work(config.clone(), events.clone()) => {}
         }
     }
 }
@@ -70,16 +83,17 @@ fn config_of(network: Option<&Network>) -> NetworkConfig {
 }
 
 /// Never returns.
-async fn watch_servers(config: NetworkConfig) {
+async fn watch_servers(config: NetworkConfig, events: mpsc::Sender<Event>) {
     if let Some(service) = config.api_service
         && config.api_servers.len() > 1
     {
         let (sender, lost) = watch::channel(BTreeSet::new());
+        let silences = std::sync::Mutex::default();
         let mut monitors = Vec::new();
         for server in &config.api_servers {
-            monitors.push(liveness::monitor(*server, &config.api_servers, &sender));
+            monitors.push(liveness::monitor(*server, &config, &silences, &sender));
         }
-        join(join_all(monitors), reset(&config, service, lost)).await;
+        join(join_all(monitors), reset(&config, service, lost, &events)).await;
     }
     std::future::pending::<()>().await;
 }
@@ -88,16 +102,33 @@ async fn reset(
     config: &NetworkConfig,
     service: SocketAddr,
     mut lost_servers: watch::Receiver<BTreeSet<SocketAddr>>,
+    events: &mpsc::Sender<Event>,
 ) {
+    // The lost servers whose outage already has its event.
+    let mut reported: BTreeSet<SocketAddr> = BTreeSet::new();
     let mut clients: BTreeMap<SocketAddr, Duration> = BTreeMap::new();
     let mut sequence = 0_u32;
     loop {
         let lost = lost_servers.borrow_and_update().clone();
         clients.retain(|_, deleted| boottime().saturating_sub(*deleted) < PROBE_FOR);
+        reported.retain(|server| lost.contains(server));
         if !lost.is_empty() {
             let ranges = config.ranges.clone();
             match tools::blocking(move || forget(service, &lost, &ranges)).await {
-                Ok(found) => clients.extend(found.into_iter().map(|client| (client, boottime()))),
+                Ok(found) => {
+                    for (client, server) in found {
+                        clients.insert(client, boottime());
+                        if reported.insert(server) {
+                            let message =
+                                format!("reset Pods' connections to the API server {server}");
+                            let evidence =
+                                "its host answers no probe, while another one does".to_owned();
+                            let _full = events.try_send(
+                                Action::ResetPodApiConnections.event(0, "", message, evidence),
+                            );
+                        }
+                    }
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot read Pods' connections to a lost API server");
                 }
@@ -118,19 +149,22 @@ async fn reset(
     }
 }
 
-/// Deletes the entries of connections from `ranges` to `service` that lead to a lost server, and returns their clients.
+/// Deletes the entries of connections from `ranges` to `service` that lead to a lost server, and returns their clients and servers.
 fn forget(
     service: SocketAddr,
     lost: &BTreeSet<SocketAddr>,
     ranges: &[AddressPrefix],
-) -> io::Result<Vec<SocketAddr>> {
+) -> io::Result<Vec<(SocketAddr, SocketAddr)>> {
     let found = conntrack::list(service.ip(), |entry| {
         entry.destination == service
             && lost.contains(&entry.server)
             && ranges.iter().any(|range| range.contains(entry.client.ip()))
     })?;
     conntrack::delete(&found)?;
-    Ok(found.iter().map(|entry| entry.client).collect())
+    Ok(found
+        .iter()
+        .map(|entry| (entry.client, entry.server))
+        .collect())
 }
 
 /// It sends whole frames, because a probe through the IP stack would get a conntrack entry that keeps the answer from being translated.

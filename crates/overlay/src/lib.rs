@@ -23,11 +23,12 @@ mod undo;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use khactl_model::event::Event;
 use khactl_model::nodes::{NetworkConfig, Peer, PeerPath};
 use khactl_model::spec::AddressPrefix;
 use khactl_model::status::Problem;
 use khactl_sys::capture::Instruction;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 
 pub use cleanup::remove;
 pub use preflight::preflight;
@@ -72,13 +73,14 @@ pub struct Health {
 }
 
 /// Sets up, repairs and probes the network, and resets Pods' connections to a lost host, until the sender of `wanted` is dropped.
-/// Neither that nor `None` changes anything on the host.
+/// Neither that nor `None` changes anything on the host. The resets are sent to `events`, without a time or a host.
 pub async fn run(
     options: Options,
     wanted: watch::Receiver<Option<Network>>,
     health: watch::Sender<Health>,
+    events: mpsc::Sender<Event>,
 ) {
-    let resets = Box::pin(connections::run(wanted.clone()));
+    let resets = Box::pin(connections::run(wanted.clone(), &events));
     let (probes, wanted_probes) = watch::channel(None);
     let repairs = Box::pin(reconcile::run(&options, wanted, &probes, &health));
     let measurements = Box::pin(paths::run(wanted_probes, &health));

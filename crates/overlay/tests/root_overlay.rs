@@ -172,7 +172,8 @@ impl Agent {
         let directory = tempfile::tempdir().unwrap();
         let (wanted, receiver) = watch::channel(Some(network));
         let (sender, health) = watch::channel(Health::default());
-        let run = khactl_overlay::run(options(&directory), receiver, sender);
+        let (events, _) = tokio::sync::mpsc::channel(1);
+        let run = khactl_overlay::run(options(&directory), receiver, sender, events);
         let thread = host.enter(|| thread::spawn(|| block_on(run)));
         until("the first result", || *health.borrow() != Health::default());
         let first = health.borrow().clone();

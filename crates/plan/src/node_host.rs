@@ -6,23 +6,28 @@ mod facts;
 mod history;
 mod images;
 mod output;
+mod permits;
 mod problems;
 mod selection;
 #[cfg(test)]
 mod tests;
 
+use khactl_model::automation::Action;
 use khactl_model::facts::Problem;
 use khactl_model::nodes::{Desired, NodeConfig};
+
+use crate::host::process::delay_ms;
 
 pub use extensions::{DropIn, Extensions};
 pub use facts::{Bundle, Daemon, Facts, Image, Process, ServingCertificate, Store, StoredImage};
 pub use history::History;
 pub use output::KUBELET_STATE_FILES;
+pub use permits::{Permits, Permitted};
 pub use selection::{Rejection, Selection};
 
 /// How long a process may take to pass its health check.
 pub const START_TIMEOUT_MS: u64 = 60_000;
-/// The file in khanode's directory with which an operator asks for [`Effect::ResetRuntime`].
+/// The file in khanode's directory with which an operator asks for [`Effect::ResetRuntime`]. An unfinished rebuild also leaves it.
 pub const REBUILD_REQUEST: &str = "rebuild-containerd";
 /// The shortest time between two attempts that are costly.
 const RETRY_MS: u64 = 20_000;
@@ -57,6 +62,8 @@ pub enum Effect {
     /// Starts the process, or replaces one that has other inputs.
     Start(Daemon),
     Stop(Daemon),
+    /// The next plan starts it again. Its containers keep running.
+    StopHung(Daemon),
     /// Stops everything, and deletes containerd's images and containers. It saves the images that were imported by hand, and never
     /// touches a volume.
     ResetRuntime,
@@ -97,6 +104,8 @@ impl Effect {
 pub struct Plan {
     /// In the order of execution.
     pub effects: Vec<Effect>,
+    /// The automatic actions among the effects.
+    pub actions: Vec<Permitted>,
     pub problems: Vec<Problem>,
     pub advisories: Vec<Problem>,
     /// Everything that should run is healthy, or everything has stopped as it should.
@@ -115,7 +124,13 @@ struct Cx<'a> {
 }
 
 /// `history` has already observed `facts`. Times are `CLOCK_BOOTTIME`.
-pub fn plan_node(desired: &Desired, facts: &Facts, history: &History, now_ms: u64) -> Plan {
+pub fn plan_node(
+    desired: &Desired,
+    facts: &Facts,
+    history: &History,
+    mut permits: Permits<'_>,
+    now_ms: u64,
+) -> Plan {
     let cx = Cx {
         desired,
         facts,
@@ -139,8 +154,9 @@ pub fn plan_node(desired: &Desired, facts: &Facts, history: &History, now_ms: u6
         plan.effects.push(Effect::Stop(Daemon::Kubelet));
     }
     let holds_turn = desired.switch && facts.extensions.is_incomplete();
-    plan.settled = converge(&cx, &mut plan.effects) && !holds_turn;
-    plan.problems = problems::all(&cx);
+    plan.settled = converge(&cx, &mut permits, &mut plan.effects) && !holds_turn;
+    plan.problems = problems::all(&cx, permits.rebuild_refusal);
+    plan.actions = permits.granted;
     plan.advisories = extensions::advisories(&cx);
     plan.advisories.extend(problems::unimported_images(&cx));
     plan.imported = images::has_wanted(&cx);
@@ -148,7 +164,7 @@ pub fn plan_node(desired: &Desired, facts: &Facts, history: &History, now_ms: u6
 }
 
 /// Returns whether every process that should run is healthy.
-fn converge(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
+fn converge(cx: &Cx<'_>, permits: &mut Permits<'_>, effects: &mut Vec<Effect>) -> bool {
     let (desired, facts) = (cx.desired, cx.facts);
     let pods = facts.selection.runs_pods(desired);
     prepare_host(cx, pods, effects);
@@ -156,7 +172,15 @@ fn converge(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
     let next = selection::next(cx);
     if next != facts.selection {
         let switches = next.config != facts.selection.config;
-        effects.push(Effect::Select(Box::new(next)));
+        let rejection = next.rejection.clone().filter(|_| switches);
+        let select = Effect::Select(Box::new(next));
+        if let Some(Rejection { process, .. }) = rejection {
+            let evidence = format!("{process} keeps failing with the new configuration");
+            let message = "returned to the previous configuration";
+            effects.extend(permits.ask(select, Action::RollBackNode, &process, &evidence, message));
+        } else {
+            effects.push(select);
+        }
         if switches {
             return false;
         }
@@ -170,13 +194,13 @@ fn converge(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
     if facts.linked_bundle != config.bundle_digest {
         effects.push(Effect::LinkBundle(config.bundle_digest.clone()));
     }
-    if follow_ranges(cx, effects) {
+    if follow_ranges(cx, permits, effects) {
         return false;
     }
     if !facts.unmapped_sandboxes.is_empty() && cx.history.ports.is_due(cx.now_ms) {
         effects.push(Effect::MapPorts(facts.unmapped_sandboxes.clone()));
     }
-    if !containerd(cx, effects) {
+    if !containerd(cx, permits, effects) {
         return false;
     }
     if facts.extensions.has_unused_cni_list {
@@ -184,7 +208,7 @@ fn converge(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
     }
     // A failed import must not keep the kubelet from running the other Pods.
     let has_images = images::import_active(cx, config, effects);
-    if !kubelet(cx, effects) {
+    if !kubelet(cx, permits, effects) {
         return false;
     }
     images::follow_wanted(cx, effects);
@@ -217,7 +241,7 @@ fn prepare_host(cx: &Cx<'_>, pods: bool, effects: &mut Vec<Effect>) {
 }
 
 /// Stops the sandboxes that have addresses of former ranges, once their replacements will get new ones.
-fn follow_ranges(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
+fn follow_ranges(cx: &Cx<'_>, permits: &mut Permits<'_>, effects: &mut Vec<Effect>) -> bool {
     let selection = &cx.facts.selection;
     let ranges = match &cx.desired.network {
         Some(network) if !network.ranges.is_empty() && network.ranges != selection.ranges => {
@@ -230,7 +254,17 @@ fn follow_ranges(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
         return false;
     }
     if !selection.ranges.is_empty() {
-        effects.push(Effect::StopAll);
+        let (evidence, message) = ("the node's pod range has changed", "restarted all Pods");
+        let Some(stop) = permits.ask(
+            Effect::StopAll,
+            Action::RestartPods,
+            "pods",
+            evidence,
+            message,
+        ) else {
+            return false;
+        };
+        effects.push(stop);
     }
     effects.push(Effect::Select(Box::new(Selection {
         ranges: ranges.clone(),
@@ -239,15 +273,30 @@ fn follow_ranges(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
     true
 }
 
-fn containerd(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
+fn containerd(cx: &Cx<'_>, permits: &mut Permits<'_>, effects: &mut Vec<Effect>) -> bool {
     if cx.facts.lacks_plugins {
         effects.push(Effect::AddPlugins);
     }
-    if must_reset(cx) {
-        effects.extend([Effect::ResetRuntime, Effect::Start(Daemon::Containerd)]);
+    let requested = cx
+        .facts
+        .store
+        .rebuild_requested
+        .then_some(Effect::ResetRuntime);
+    let reset = requested.or_else(|| {
+        let message = "began to rebuild containerd's state, which restarts all Pods";
+        permits.ask(
+            Effect::ResetRuntime,
+            Action::RebuildContainerd,
+            "containerd",
+            rebuild_evidence(cx)?,
+            message,
+        )
+    });
+    if let Some(reset) = reset {
+        effects.extend([reset, Effect::Start(Daemon::Containerd)]);
         return false;
     }
-    !would_forget(cx.facts) && run(cx, Daemon::Containerd, effects)
+    !would_forget(cx.facts) && run(cx, permits, Daemon::Containerd, effects)
 }
 
 /// Whether containerd is about to start without its database. It would not know the running containers, and the kubelet would start
@@ -257,21 +306,37 @@ fn would_forget(facts: &Facts) -> bool {
     starts && !facts.store.has_database && (facts.store.has_content || facts.containers > 0)
 }
 
-fn must_reset(cx: &Cx<'_>) -> bool {
+/// Why containerd's state needs a rebuild.
+fn rebuild_evidence(cx: &Cx<'_>) -> Option<&'static str> {
     let facts = cx.facts;
-    let lost = !facts.containerd.is_running() && would_forget(facts);
+    if !facts.containerd.is_running() && would_forget(facts) {
+        return Some("containerd has stopped, and its database is missing");
+    }
     // A new containerd that is on trial may be the cause, and so may a drop-in, unless the database is gone.
     let has_suspect = facts.selection.previous.is_some()
         || (facts.extensions.applies_drop_ins() && facts.store.has_database);
-    let damaged =
-        cx.history.is_damaged(cx.now_ms) && cx.history.may_reset(cx.now_ms) && !has_suspect;
-    facts.store.rebuild_requested || (cx.desired.automatic_repair && (lost || damaged))
+    let evidence = if facts.containerd.healthy {
+        "files of containerd's state are missing"
+    } else {
+        "containerd fails, and its log blames its database"
+    };
+    (cx.history.is_damaged(cx.now_ms) && !has_suspect).then_some(evidence)
 }
 
-fn kubelet(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
+fn kubelet(cx: &Cx<'_>, permits: &mut Permits<'_>, effects: &mut Vec<Effect>) -> bool {
     let (facts, process) = (cx.facts, &cx.facts.kubelet);
     if facts.kubelet_key_is_damaged {
-        effects.push(Effect::DiscardCredentials);
+        let (evidence, message) = (
+            "its key is damaged",
+            "deleted the kubelet's client certificate",
+        );
+        effects.extend(permits.ask(
+            Effect::DiscardCredentials,
+            Action::RepairKubelet,
+            "client certificate",
+            evidence,
+            message,
+        ));
         return false;
     }
     if process.digest.is_none() || cx.desired.holds_kubelet() {
@@ -283,24 +348,32 @@ fn kubelet(cx: &Cx<'_>, effects: &mut Vec<Effect>) -> bool {
     if process.has_failed() {
         let blamed = output::blamed_files(&process.output);
         let present = blamed.filter(|file| facts.kubelet_files.contains(file));
-        effects.extend(present.map(Effect::RemoveKubeletFile));
+        // An operator's new configuration may need new checkpoints, so that removal is part of the rollout.
+        if facts.selection.previous.is_some() {
+            effects.extend(present.map(Effect::RemoveKubeletFile));
+        } else {
+            let evidence = "the kubelet has exited, and its log blames the file";
+            effects.extend(present.filter_map(|file| permits.remove_kubelet_file(file, evidence)));
+        }
     }
-    let outdated = match facts.serving_certificate {
-        ServingCertificate::Current => false,
-        _ if !process.is_current() => true,
+    let removal = match facts.serving_certificate {
+        ServingCertificate::Current => None,
+        // The kubelet restarts anyway, as in an operator's CA rotation.
+        _ if !process.is_current() => Some(Effect::RemoveKubeletFile(output::SERVING_CERTIFICATE)),
         // This kubelet has already asked. Either the signer still used the previous CA, or the cluster has a separate one.
-        ServingCertificate::OfPreviousCa => process.age_ms(cx.now_ms) >= RETRY_MS,
-        ServingCertificate::Foreign => false,
+        ServingCertificate::OfPreviousCa if process.age_ms(cx.now_ms) >= RETRY_MS => permits
+            .remove_kubelet_file(output::SERVING_CERTIFICATE, "the previous CA has signed it"),
+        ServingCertificate::OfPreviousCa | ServingCertificate::Foreign => None,
     };
-    if outdated {
+    if let Some(removal) = removal {
         effects.extend([
             Effect::Stop(Daemon::Kubelet),
-            Effect::RemoveKubeletFile(output::SERVING_CERTIFICATE),
+            removal,
             Effect::Start(Daemon::Kubelet),
         ]);
         return false;
     }
-    run(cx, Daemon::Kubelet, effects) && is_certified(facts)
+    run(cx, permits, Daemon::Kubelet, effects) && is_certified(facts)
 }
 
 fn is_certified(facts: &Facts) -> bool {
@@ -308,22 +381,29 @@ fn is_certified(facts: &Facts) -> bool {
 }
 
 /// Returns whether the process is healthy.
-fn run(cx: &Cx<'_>, daemon: Daemon, effects: &mut Vec<Effect>) -> bool {
+fn run(cx: &Cx<'_>, permits: &mut Permits<'_>, daemon: Daemon, effects: &mut Vec<Effect>) -> bool {
     let process = cx.facts.process(daemon);
     let current = process.fact.as_ref().filter(|_| process.is_current());
     let waits = current.is_some_and(|fact| {
-        let delay_ms = restart_delay_ms(fact.quick_exits);
-        let resting = |at_ms| cx.now_ms < at_ms + delay_ms;
+        let resting = |at_ms| cx.now_ms < at_ms + delay_ms(fact.quick_exits, 0);
         fact.running || fact.exit.as_ref().is_some_and(|exit| resting(exit.at_ms))
     });
     if !waits {
         effects.push(Effect::Start(daemon));
     }
+    // containerd could not start again without its database.
+    if cx.history.process(daemon).is_hung(cx.now_ms) && cx.facts.store.has_database {
+        let evidence = "it has failed every health check for at least five minutes";
+        let (name, message) = (daemon.to_string(), format!("restarted {daemon}"));
+        effects.extend(permits.ask(
+            Effect::StopHung(daemon),
+            Action::RestartHung,
+            &name,
+            evidence,
+            &message,
+        ));
+    }
     process.serves()
-}
-
-fn restart_delay_ms(quick_exits: u32) -> u64 {
-    250 * ((1 << quick_exits.min(6)) - 1)
 }
 
 /// Removes the bundles and partial downloads that the node neither runs, wants nor may return to.

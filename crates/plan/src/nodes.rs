@@ -13,7 +13,8 @@ mod tests;
 
 use std::net::IpAddr;
 
-use khactl_model::nodes::{NodeFacts, NodeReport, PATHS_MAX, overlay_address};
+use khactl_model::event::AUTOMATION;
+use khactl_model::nodes::{EVENTS_MAX, NodeFacts, NodeReport, PATHS_MAX, overlay_address};
 use khactl_model::spec::{AddressPrefix, ClusterSpec, ControlPlaneNodes, PodNetwork};
 use khactl_model::state::{ClusterState, Host, Role};
 
@@ -121,6 +122,22 @@ pub fn sanitize(name: &str, report: &mut NodeReport) {
     .chain(&mut report.imported_id)
     {
         limit(field, REPORT_FIELD_MAX);
+    }
+    report.events.truncate(EVENTS_MAX);
+    report.events.shrink_to_fit();
+    for event in &mut report.events {
+        (event.host, event.kind, event.actor) = (name.into(), AUTOMATION.into(), String::new());
+        limit(&mut event.action, REPORT_FIELD_MAX);
+        limit(&mut event.message, REPORT_TEXT_MAX);
+        limit(&mut event.cause, REPORT_TEXT_MAX);
+    }
+    report.held_back.truncate(REPORT_PROBLEMS_MAX);
+    report.held_back.shrink_to_fit();
+    for held in &mut report.held_back {
+        for field in [&mut held.action, &mut held.subject, &mut held.reason] {
+            limit(field, REPORT_FIELD_MAX);
+        }
+        limit(&mut held.evidence, REPORT_TEXT_MAX);
     }
     report.paths.truncate(PATHS_MAX);
     report.paths.shrink_to_fit();

@@ -53,6 +53,11 @@ impl Snapshot {
         self
     }
 
+    pub(crate) fn with_pause(mut self, until_ms: Option<i64>) -> Self {
+        self.common = self.common.with_pause(until_ms);
+        self
+    }
+
     pub(crate) fn with_lost(mut self, lost: Vec<khactl_model::nodes::Peer>) -> Self {
         self.common = self.common.with_lost(lost);
         self
@@ -133,6 +138,7 @@ impl Hub {
         let mut response = v1::NodeSyncResponse {
             desired_id: snapshot.common.id(own),
             peers_id: known.peers_id.clone(),
+            events_recorded: true,
             ..Default::default()
         };
         if response.desired_id != known.desired_id {

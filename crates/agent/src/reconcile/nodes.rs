@@ -88,8 +88,10 @@ async fn follow_leadership(member: &Member, hub: &Hub) {
 
 async fn publish(member: &Member, hub: &Hub) {
     let (mut current, mut applied) = (CurrentSpec::default(), member.cluster.raft.applied());
+    let mut pause = member.wakeups.pause.subscribe();
     loop {
         applied.mark_unchanged();
+        pause.mark_unchanged();
         let state = member.cluster.state();
         let (mut configs, mut snapshot) = (khactl_model::nodes::NodeConfigs::NONE, None);
         if let Some(spec) = current.active(&state)
@@ -108,11 +110,14 @@ async fn publish(member: &Member, hub: &Hub) {
                 .retain(|name, _| newest.nodes.records.contains_key(name));
             std::mem::replace(&mut facts.configs, configs) != facts.configs
         });
-        hub.publish(snapshot);
+        hub.publish(snapshot.map(|snapshot| snapshot.with_pause(member.paused_until_ms())));
         // Applying an entry copies the state while another reference to it exists.
         drop((state, newest));
         time::pause(BATCH_INTERVAL).await;
-        let _ = tokio::time::timeout(BUNDLE_INTERVAL, applied.changed()).await;
+        tokio::select! {
+            _ = tokio::time::timeout(BUNDLE_INTERVAL, applied.changed()) => {}
+            Ok(()) = pause.changed() => {}
+        }
     }
 }
 

@@ -195,6 +195,18 @@ impl Service {
         )
     }
 
+    /// A node repeats its events until one of its calls is answered.
+    fn record_events(&self, name: &str, report: &NodeReport) {
+        let (monitoring, mut events) = (&self.member.monitoring, report.events.clone());
+        if let Some((previous, _)) = self.member.nodes.borrow().reports.get(name) {
+            events.retain(|event| !previous.events.contains(event));
+        }
+        events.retain(|event| !monitoring.events.borrow().contains(event));
+        for event in events {
+            monitoring.record(event);
+        }
+    }
+
     fn store_report(&self, name: &str, source: Option<IpAddr>, json: &[u8]) -> Result<(), Status> {
         let mut report: NodeReport = serde_json::from_slice(json)
             .map_err(|_| Status::invalid_argument("the report cannot be parsed"))?;
@@ -204,6 +216,7 @@ impl Service {
             Some(duplicate) => report.problems.push(duplicate.problem),
             None => {}
         }
+        self.record_events(name, &report);
         self.member.nodes.send_if_modified(|facts| {
             let now_ms = time::boot_ms();
             let changed = facts.report(name, now_ms) != Some(&report);

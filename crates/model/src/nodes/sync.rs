@@ -8,11 +8,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::PeerPath;
+use crate::automation::{HeldBack, Policy, Switch};
+use crate::event::Event;
 use crate::facts::Problem;
 use crate::spec::AddressPrefix;
 
 /// How long the leader holds an `Exchange` call while nothing changes.
 pub const SYNC_HOLD_MS: u64 = 10_000;
+/// The most events in one report. A node that has more drops the oldest.
+pub const EVENTS_MAX: usize = 16;
 
 /// The desired state of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,9 +66,24 @@ pub struct Desired {
     pub hold_kubelet: Option<bool>,
     /// `spec.repair.automatic`, from feature level 3: khanode may rebuild containerd's state by itself.
     pub automatic_repair: bool,
+    /// When the pause of the automation ends, in milliseconds since the Unix epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused_until_ms: Option<i64>,
 }
 
 impl Desired {
+    /// The end of the pause, unless it has passed.
+    pub fn pause_at(&self, wall_ms: i64) -> Option<i64> {
+        self.paused_until_ms.filter(|until_ms| wall_ms < *until_ms)
+    }
+
+    pub fn policy(&self, wall_ms: i64) -> Policy {
+        Policy {
+            is_paused: self.pause_at(wall_ms).is_some(),
+            off: Vec::from_iter((!self.automatic_repair).then_some(Switch::Repair)),
+        }
+    }
+
     pub fn is_removed(&self) -> bool {
         self.stop && !self.held
     }
@@ -152,6 +171,12 @@ pub struct NetworkConfig {
     pub api_service: Option<SocketAddr>,
     /// Every API server that may be behind that Service.
     pub api_servers: Vec<SocketAddr>,
+    /// The witnesses' agents. A member that reaches one of them is not cut off.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub witnesses: Vec<SocketAddr>,
+    /// The factor by which a long VIP lease extends the probes of the API servers' hosts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slowdown: Option<u32>,
     /// `spec.nodes.mtu`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
@@ -235,6 +260,14 @@ pub struct NodeReport {
     pub advisories: Vec<Problem>,
     /// At most [`super::PATHS_MAX`] paths of the built-in network, by address.
     pub paths: Vec<PeerPath>,
+    /// The [`Desired::paused_until_ms`] that the node has stored and obeys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused_until_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub held_back: Vec<HeldBack>,
+    /// The automatic actions that no leader has acknowledged yet, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub events: Vec<Event>,
 }
 
 /// What a node runs after a restore; otherwise empty.

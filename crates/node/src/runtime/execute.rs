@@ -10,11 +10,12 @@ use super::{ACTIVE, Runtime, STOP_GRACE, launch, now_ms, process_name, stop};
 use crate::credentials::KUBELET_PEM;
 use crate::error::{self, Context, Result};
 use crate::{
-    bundle, chaining, host_ports, namespaces, preflight, settings, standard_socket, store, tool,
+    automation, bundle, chaining, host_ports, namespaces, preflight, settings, standard_socket,
+    store, tool,
 };
 
 impl Runtime {
-    /// Adds the failures to the plan's problems.
+    /// Adds the failures to the plan's problems, and takes the permits that it uses from its actions.
     pub(super) async fn execute_all(
         &mut self,
         desired: &Desired,
@@ -23,9 +24,20 @@ impl Runtime {
     ) {
         let mut reported = false;
         for effect in &plan.effects {
+            let position = plan.actions.iter().position(|one| one.effect == *effect);
+            let action = position.map(|index| plan.actions.remove(index));
+            let mut event = action.map(|one| one.permit.into_event(0, "", one.message));
+            // A rebuild counts even if it fails, or khanode ends during it.
+            if let Some(event) = event.take_if(|_| *effect == Effect::ResetRuntime) {
+                automation::record(&self.node, event);
+                automation::save(&self.node, &self.gate).await;
+            }
             let error = Box::pin(self.execute(desired, observed, effect))
                 .await
                 .err();
+            if let Some(event) = event.filter(|_| error.is_none()) {
+                automation::record(&self.node, event);
+            }
             let blocks = error.is_some() && effect.is_required();
             let problem = error.map(|error| error.problem("action"));
             // One cause, such as a full disk, often makes many effects fail.
@@ -90,7 +102,7 @@ impl Runtime {
             // A running kubelet finds it at its next start. A restart now could make ready Pods unready for a moment.
             Effect::LinkSocket => standard_socket::link(config),
             Effect::Start(daemon) => self.start_process(*daemon, observed).await,
-            Effect::Stop(daemon) => self.stop_process(*daemon).await,
+            Effect::Stop(daemon) | Effect::StopHung(daemon) => self.stop_process(*daemon).await,
             Effect::ResetRuntime => self.reset_runtime().await,
             Effect::Import { bundle, image } => {
                 store::import(config, bundle, image, observed.platform.snapshotter).await
@@ -157,6 +169,8 @@ impl Runtime {
             .context("stop containerd's shims")?;
         namespaces::release(config);
         host_ports::forget_all(config, &launch::path_variable(config)).await;
+        // With this file, an interrupted deletion continues without another permit.
+        let _optional = self.node.write(REBUILD_REQUEST, "").await;
         store::clear(config).await?;
         files::remove(config.data(REBUILD_REQUEST))
             .await

@@ -9,11 +9,14 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use futures::future::join_all;
+use khactl_model::automation::Action;
+use khactl_model::event::Event;
 use khactl_model::nodes::{NetworkConfig, Peer};
 use khactl_model::spec::AddressPrefix;
 use khactl_netlink::segment::{Received, bare_ack, reset};
 use khactl_sys::capture::Instruction;
 use khactl_sys::packet::{frame_socket, listening_socket};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::conntrack::{self, Connection};
@@ -31,7 +34,8 @@ const READS_MAX: usize = 1_024;
 const ETHERNET_BYTES: u8 = 14;
 
 /// Never returns.
-pub(super) async fn run(config: NetworkConfig) {
+pub(super) async fn run(config: NetworkConfig, events: mpsc::Sender<Event>) {
+    let mut reported = false;
     let (mut lost, mut sequence) = (config.lost.clone(), 0_u32);
     loop {
         // The leader's list is stale while this node cannot reach it, so a node that answers once is left alone.
@@ -46,7 +50,19 @@ pub(super) async fn run(config: NetworkConfig) {
         let (own, nodes) = (config.ranges.clone(), lost.clone());
         match tools::blocking(move || reset_all(&own, &nodes, sequence)).await {
             Ok(0) => {}
-            Ok(count) => tracing::info!(count, "reset Pods' connections to a lost node"),
+            Ok(count) => {
+                tracing::info!(count, "reset Pods' connections to a lost node");
+                if !std::mem::replace(&mut reported, true) {
+                    let hosts: Vec<_> = lost.iter().map(|node| node.address.to_string()).collect();
+                    let message = format!("reset {count} of the Pods' connections to lost nodes");
+                    let evidence = format!(
+                        "neither the members nor this node reach {}",
+                        hosts.join(", ")
+                    );
+                    let _full = events
+                        .try_send(Action::ResetPodConnections.event(0, "", message, evidence));
+                }
+            }
             Err(error) => tracing::warn!(%error, "cannot reset Pods' connections to a lost node"),
         }
         sleep(IDLE_ROUND).await;

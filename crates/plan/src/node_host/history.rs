@@ -8,8 +8,8 @@ use super::{Daemon, Effect, Facts, RETRY_MS, START_TIMEOUT_MS};
 
 /// The facts are not read at one instant, so damage counts only if they still show it after this time.
 const DAMAGE_CONFIRMED_MS: u64 = 4_000;
-const RESETS_MAX: usize = 3;
-const RESETS_WINDOW_MS: u64 = 3_600_000;
+/// Longer than the trial of a configuration or a drop-in, which may be the cause.
+const HUNG_MS: u64 = 300_000;
 /// The kubelet tries a sandbox again after about 10 s.
 const SANDBOX_FAILING_MS: u64 = 15_000;
 const SANDBOX_FORGOTTEN_MS: u64 = 120_000;
@@ -29,7 +29,7 @@ pub struct History {
     /// The last facts showed that containerd's state is damaged.
     shows_damage: bool,
     damaged_since_ms: Option<u64>,
-    resets_ms: Vec<u64>,
+    is_paused: bool,
     sandboxes: Option<SandboxFailures>,
 }
 
@@ -41,9 +41,20 @@ pub(super) struct ProcessHistory {
     /// When the process whose exit was counted last had started.
     counted_ms: Option<u64>,
     unhealthy_since_ms: Option<u64>,
+    /// Like `unhealthy_since_ms`, but it starts again after a pause, and for the kubelet after a fault of containerd.
+    hung_since_ms: Option<u64>,
+    /// How often it was stopped as hung since it was last healthy.
+    hangs: u32,
 }
 
 impl ProcessHistory {
+    /// Each restart that has not helped doubles the time, because the process may only be slow.
+    pub(super) fn is_hung(&self, now_ms: u64) -> bool {
+        let limit_ms = HUNG_MS << self.hangs.min(8);
+        self.hung_since_ms
+            .is_some_and(|since_ms| now_ms >= since_ms + limit_ms)
+    }
+
     pub(super) fn unhealthy_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.unhealthy_since_ms.unwrap_or(now_ms))
     }
@@ -71,6 +82,13 @@ struct SandboxFailures {
 }
 
 impl History {
+    /// Restarts the timers of hung processes when a pause ends.
+    pub fn follow_pause(&mut self, is_paused: bool) {
+        if std::mem::replace(&mut self.is_paused, is_paused) && !is_paused {
+            (self.containerd.hung_since_ms, self.kubelet.hung_since_ms) = (None, None);
+        }
+    }
+
     pub fn observe(&mut self, facts: &Facts, now_ms: u64) {
         for (record, process) in [
             (&mut self.containerd, &facts.containerd),
@@ -87,6 +105,13 @@ impl History {
             }
             let unhealthy = process.is_running() && process.is_current() && !process.healthy;
             record.unhealthy_since_ms = since(record.unhealthy_since_ms, unhealthy, now_ms);
+            record.hung_since_ms = since(record.hung_since_ms, unhealthy, now_ms);
+            if process.healthy {
+                record.hangs = 0;
+            }
+        }
+        if !facts.containerd.healthy {
+            self.kubelet.hung_since_ms = None;
         }
         self.observe_damage(facts, now_ms);
         self.observe_drop_ins(facts, now_ms);
@@ -156,10 +181,15 @@ impl History {
             Effect::Select(_) if error.is_none() => {
                 (self.containerd, self.kubelet) = Default::default();
             }
+            Effect::StopHung(daemon) => {
+                let record = match daemon {
+                    Daemon::Containerd => &mut self.containerd,
+                    Daemon::Kubelet => &mut self.kubelet,
+                };
+                record.hung_since_ms = None;
+                record.hangs += 1;
+            }
             Effect::ResetRuntime => {
-                self.resets_ms
-                    .retain(|at_ms| now_ms < at_ms + RESETS_WINDOW_MS);
-                self.resets_ms.push(now_ms);
                 (self.damaged_since_ms, self.sandboxes) = (None, None);
                 self.imports = Attempt::default();
                 self.drop_ins.clear_suspects();
@@ -192,12 +222,6 @@ impl History {
     pub(super) fn is_damaged(&self, now_ms: u64) -> bool {
         let confirmed = |since_ms| now_ms >= since_ms + DAMAGE_CONFIRMED_MS;
         self.shows_damage && self.damaged_since_ms.is_some_and(confirmed)
-    }
-
-    /// If resets do not help, the diagnosis is wrong or the disk is failing.
-    pub(super) fn may_reset(&self, now_ms: u64) -> bool {
-        let recent = |at_ms: &&u64| now_ms < *at_ms + RESETS_WINDOW_MS;
-        self.resets_ms.iter().filter(recent).count() < RESETS_MAX
     }
 
     pub(super) fn sandbox_fault(&self) -> Option<SandboxFault> {

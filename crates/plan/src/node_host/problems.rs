@@ -1,11 +1,12 @@
 //! The faults that khanode has not repaired. The leader fills in the host.
 
 use khactl_errors::codes;
+use khactl_model::automation::Refusal;
 use khactl_model::facts::Problem;
 
 use super::history::KEEPS_EXITING;
 use super::output::SandboxFault;
-use super::{Cx, Daemon, START_TIMEOUT_MS, extensions, images, must_reset, would_forget};
+use super::{Cx, Daemon, START_TIMEOUT_MS, extensions, images, rebuild_evidence, would_forget};
 
 const REBUILD: &str = "check the node's disk, and run `touch /var/lib/khactl-node/rebuild-containerd` there; that restarts its Pods and deletes the images that it has pulled";
 
@@ -19,11 +20,11 @@ pub(super) fn problem(code: &str, subject: &str, text: impl Into<String>, advice
     }
 }
 
-pub(super) fn all(cx: &Cx<'_>) -> Vec<Problem> {
+pub(super) fn all(cx: &Cx<'_>, rebuild_refusal: Option<Refusal>) -> Vec<Problem> {
     let import = cx.history.imports.error.as_ref();
     let found = [
         bundle(cx),
-        damage(cx),
+        damage(cx, rebuild_refusal),
         // The kubelet cannot run without containerd.
         down(cx, Daemon::Containerd).or_else(|| down(cx, Daemon::Kubelet)),
         rejection(cx),
@@ -47,15 +48,17 @@ fn bundle(cx: &Cx<'_>) -> Option<Problem> {
     })
 }
 
-fn damage(cx: &Cx<'_>) -> Option<Problem> {
+fn damage(cx: &Cx<'_>, refusal: Option<Refusal>) -> Option<Problem> {
     let (damaged, lost) = (cx.history.is_damaged(cx.now_ms), would_forget(cx.facts));
-    let text = if must_reset(cx) || !(damaged || lost) {
+    let text = if cx.facts.store.rebuild_requested || !(damaged || lost) {
         return None;
     } else if !cx.desired.automatic_repair {
         "containerd's state is lost or damaged; an automatic rebuild needs feature level 3 and spec.repair.automatic"
-    } else if !cx.history.may_reset(cx.now_ms) {
+    } else if refusal == Some(Refusal::Limit) {
         "containerd's state is damaged again, although khanode has rebuilt it three times within an hour"
-    } else if lost {
+    } else if refusal == Some(Refusal::Paused) {
+        "containerd's state is lost or damaged, and the automation is paused"
+    } else if lost && rebuild_evidence(cx).is_none() {
         "containerd's database is lost"
     } else {
         return None;

@@ -1,6 +1,7 @@
 mod extensions;
 
 use khactl_errors::codes;
+use khactl_model::automation::Gate;
 use khactl_model::facts::{ExitFact, ProcessFact, UnexpectedExits};
 
 use super::*;
@@ -15,6 +16,7 @@ struct Host {
     desired: Desired,
     facts: Facts,
     history: History,
+    gate: Gate,
     now_ms: u64,
 }
 
@@ -85,6 +87,7 @@ impl Host {
                 ..Facts::default()
             },
             history: History::default(),
+            gate: Gate::default(),
             now_ms: 1_000_000,
         };
         host.desired.automatic_repair = true;
@@ -118,8 +121,17 @@ impl Host {
 
     fn after(&mut self, ms: u64) -> Plan {
         self.now_ms += ms;
+        let policy = self.desired.policy(self.now_ms.cast_signed());
+        self.history.follow_pause(policy.is_paused);
+        let permits = Permits::new(&mut self.gate, policy, self.now_ms);
         self.history.observe(&self.facts, self.now_ms);
-        let plan = plan_node(&self.desired, &self.facts, &self.history, self.now_ms);
+        let plan = plan_node(
+            &self.desired,
+            &self.facts,
+            &self.history,
+            permits,
+            self.now_ms,
+        );
         for effect in &plan.effects {
             self.history.record(effect, None, self.now_ms);
             if let Effect::Select(selection) = effect {
@@ -446,10 +458,59 @@ fn a_removed_node_has_stopped_once_nothing_runs() {
 
 #[test]
 fn restarts_slow_down_but_never_end() {
+    for (exits, wait_ms) in [(1, 250), (2, 500), (u32::MAX, 30_000)] {
+        let mut host = Host::healthy();
+        host.facts.kubelet = exited("old", host.now_ms, exits, "");
+        assert_eq!(host.after(wait_ms - 1).effects, []);
+        assert_eq!(host.after(1).effects, [Effect::Start(Daemon::Kubelet)]);
+    }
+}
+
+#[test]
+fn a_wrong_health_check_restarts_the_kubelet_ever_more_rarely_and_stops_no_pod() {
+    let mut host = Host::healthy();
+    host.facts.kubelet.healthy = false;
+    for minute in 0..60 {
+        let stop = [5, 16, 37]
+            .contains(&minute)
+            .then_some(Effect::StopHung(Daemon::Kubelet));
+        assert_eq!(host.after(60_000).effects, Vec::from_iter(stop), "{minute}");
+    }
+}
+
+#[test]
+fn a_hang_is_held_back_during_a_pause_and_measured_again_after_it() {
+    let mut host = Host::healthy();
+    host.desired.paused_until_ms = Some(host.now_ms.cast_signed() + 600_000);
+    (host.facts.containerd.healthy, host.facts.kubelet.healthy) = (false, false);
+    host.after(0);
+    assert_eq!(host.after(599_000).effects, []);
+    assert_eq!(host.gate.held_back(host.now_ms)[0].subject, "containerd");
+    assert_eq!(host.after(1_000).effects, []);
     assert_eq!(
-        [0, 1, 2, u32::MAX].map(restart_delay_ms),
-        [0, 250, 750, 15_750]
+        host.after(300_000).effects,
+        [Effect::StopHung(Daemon::Containerd)]
     );
+    host.facts.containerd.healthy = true;
+    assert_eq!(host.after(1_000).effects, [], "containerd was the cause");
+}
+
+#[test]
+fn a_lost_database_obeys_the_pause_and_the_limit_across_restarts() {
+    let mut host = Host::healthy();
+    host.desired.paused_until_ms = Some(host.now_ms.cast_signed() + 1);
+    host.facts.containerd = exited("old", 0, 0, "");
+    host.facts.store.has_database = false;
+    let plan = host.after(0);
+    assert!(plan.effects.is_empty() && plan.problems[0].text.contains("paused"));
+    for expected in [1, 1, 1, 0] {
+        host.history = History::default();
+        assert_eq!(host.after(1_000).actions.len(), expected);
+    }
+    let plan = host.after(0);
+    assert!(plan.effects.is_empty() && plan.problems[0].text.contains("three times"));
+    host.facts.store.rebuild_requested = true;
+    assert_eq!(host.after(0).effects, RESET);
 }
 
 #[test]

@@ -15,6 +15,9 @@ use serde::Serialize;
 use super::{has_builtin_network, members_run_kubelets, taints};
 use crate::digest::sha256_hex;
 
+/// A node's probes of an API server's host span at least this time. They are extended until they outlast the VIP's lease.
+const PROBE_SPAN_MS: u32 = 700;
+
 fn id_of(value: &impl Serialize) -> String {
     let mut id = sha256_hex(&serde_json::to_vec(value).expect("it has only text keys"));
     id.truncate(32);
@@ -87,6 +90,11 @@ impl Common {
             .hosts
             .values()
             .filter(|host| host.role == Role::ControlPlane);
+        let witnesses = state
+            .hosts
+            .values()
+            .filter(|host| host.role != Role::ControlPlane);
+        let slowdown = spec.vip.lease_ms().div_ceil(PROBE_SPAN_MS);
         let desired = Desired {
             trust: trust(spec, state, &vips),
             api_server: format!("https://{}", spec.api_endpoint()),
@@ -106,6 +114,8 @@ impl Common {
                 api_servers: servers
                     .map(|host| SocketAddr::new(host.address, port))
                     .collect(),
+                witnesses: witnesses.map(Host::agent_address).collect(),
+                slowdown: (slowdown > 1).then_some(slowdown),
                 mtu: spec.nodes.as_ref().and_then(|nodes| nodes.mtu),
             }),
             last_restore: state.nodes.last_restore,
@@ -125,6 +135,15 @@ impl Common {
     pub fn with_pulls(mut self, pulls: Option<khactl_model::nodes::Pulls>) -> Self {
         self.id = id_of(&(&self.id, &pulls));
         self.desired.pulls = pulls.map(Box::new);
+        self
+    }
+
+    #[must_use]
+    pub fn with_pause(mut self, until_ms: Option<i64>) -> Self {
+        if until_ms.is_some() {
+            self.id = id_of(&(&self.id, until_ms));
+            self.desired.paused_until_ms = until_ms;
+        }
         self
     }
 

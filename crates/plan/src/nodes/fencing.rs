@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use khactl_errors::codes;
 use khactl_model::nodes::{NodeFacts, NodeReport, Reach};
-use khactl_model::spec::ClusterSpec;
+use khactl_model::spec::{ClusterSpec, LostNodes};
 use khactl_model::state::{ClusterState, FenceCommand, FenceStage, Fencing, Refused};
 
 use super::has_kubelet;
@@ -20,6 +20,9 @@ pub use leases::Leases;
 
 /// How long a node must be lost, and its kubelet's Lease unchanged, before it is powered off.
 pub const LOSS_MS: u64 = 15_000;
+/// The reason of [`Verdict::Refused`] while the total of automatic fences is reached.
+pub const AT_LIMIT: &str =
+    "khactl has already powered off as many nodes as it may (a tenth, and at least one)";
 const CONSENTS_PER_ENTRY: usize = 200;
 
 /// What the leader knows. Times are milliseconds of its CLOCK_BOOTTIME.
@@ -152,6 +155,8 @@ impl<'a> View<'a> {
         let record = state.nodes.records.get(name);
         let cause = if spec.is_none_or(|nodes| nodes.fencing.is_none()) {
             "the spec has no fence command"
+        } else if self.spec.failover.lost_nodes != LostNodes::Withdraw {
+            "spec.failover.lostNodes is `report`"
         } else if self.is_alive(name) {
             "it answers"
         } else if state.nodes.maintenance.contains_key(name) {
@@ -164,6 +169,17 @@ impl<'a> View<'a> {
             return None;
         };
         Some(cause.to_owned())
+    }
+
+    /// Whether a tenth of the nodes, and at least one, were fenced automatically and are not back in service.
+    fn is_at_limit(&self) -> bool {
+        let (fences, names) = (
+            self.fencing().fences.values(),
+            self.state.nodes.records.keys(),
+        );
+        let off = fences.filter(|fence| fence.automatic && fence.stage != FenceStage::Begun);
+        let nodes = names.filter(|name| has_kubelet(self.spec, self.state, name));
+        off.count() >= (nodes.count() / 10).max(1)
     }
 
     /// `obstacle` says why a quorum or an operation forbids it.
@@ -192,6 +208,9 @@ impl<'a> View<'a> {
             .is_some_and(|fence| fence.automatic && fence.stage == FenceStage::Begun);
         if !answered_before && !resumes {
             return Verdict::Refused("it has never answered the members' probes".to_owned());
+        }
+        if !fences.contains_key(name) && self.is_at_limit() {
+            return Verdict::Refused(AT_LIMIT.to_owned());
         }
         let is_busy = fences.iter().any(|(other, fence)| {
             other == name || (fence.automatic && fence.stage == FenceStage::Begun)

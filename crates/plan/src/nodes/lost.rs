@@ -36,6 +36,14 @@ pub fn acts(spec: &ClusterSpec, state: &ClusterState) -> bool {
     state.feature_level >= ACTS_LEVEL && spec.failover.lost_nodes == LostNodes::Withdraw
 }
 
+/// A host that is off on purpose says nothing about the measurement.
+fn is_in_service(state: &ClusterState, name: &str) -> bool {
+    let nodes = &state.nodes;
+    nodes.records.get(name).is_some_and(|node| !node.stopping)
+        && nodes.fencing.confirmed(name).is_none()
+        && !nodes.maintenance.contains_key(name)
+}
+
 /// The nodes whose Pods leave their Services.
 pub fn withdrawn(spec: &ClusterSpec, state: &ClusterState, facts: &NodeFacts) -> BTreeSet<String> {
     if facts.mass_loss || !acts(spec, state) {

@@ -12,7 +12,7 @@ use khactl_model::state::{
     TurnCommand, UnsettledRestore,
 };
 use khactl_plan::nodes::fencing::gate::{LEADER_WAIT_MS, Permission, permission};
-use khactl_plan::nodes::fencing::{LOSS_MS, Leases, Remains, Step, Verdict, View};
+use khactl_plan::nodes::fencing::{AT_LIMIT, LOSS_MS, Leases, Remains, Step, Verdict, View};
 use khactl_plan::operation::fencing::obstacle;
 
 use crate::engine::begin;
@@ -179,6 +179,40 @@ fn every_doubt_keeps_a_node_powered_on() {
         let mut leader = Leader::with_lost_nodes();
         doubt(&mut leader);
         assert!(!matches!(leader.verdict("n1"), Verdict::Due(_)), "{index}");
+    }
+}
+
+#[test]
+fn lost_nodes_that_are_only_reported_stay_on() {
+    let mut leader = Leader::with_lost_nodes();
+    let text = "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {name: prod}\nspec:\n  vip: {addresses: [10.77.0.100/24]}\n  \
+                controlPlane: {kubernetesVersion: v1.34.3, bundle: /b}\n  nodes: {bundle: /n, fencing: {command: [/off]}}\n  \
+                failover: {lostNodes: report}\n";
+    leader.spec = ClusterSpec::parse(text).unwrap();
+    assert!(matches!(leader.verdict("n1"), Verdict::Refused(_)));
+    assert!(leader.view().manual("n1").is_ok());
+}
+
+#[test]
+fn a_tenth_of_the_nodes_are_fenced_automatically_and_a_removal_frees_a_place() {
+    for (nodes, automatic, refused) in [
+        (3, true, true),
+        (3, false, false),
+        (19, true, true),
+        (20, true, false),
+    ] {
+        let mut leader = Leader::with_lost_nodes();
+        let record = leader.state.nodes.records["n3"].clone();
+        let more = (4..=nodes).map(|index| (format!("n{index}"), record.clone()));
+        leader.state.nodes.records.extend(more);
+        let id = leader.apply(leader.view().begin("n1", automatic).unwrap());
+        leader.advance("n1", id.unwrap(), FenceStage::Off).unwrap();
+        let limit = Verdict::Refused(AT_LIMIT.to_owned());
+        assert_eq!(leader.verdict("n2") == limit, refused, "{nodes}");
+        assert!(leader.view().manual("n2").is_ok());
+        let name = "n1".to_owned();
+        leader.apply(RecordCommand::Remove { name }).unwrap();
+        assert!(matches!(leader.verdict("n2"), Verdict::Due(_)));
     }
 }
 

@@ -43,6 +43,11 @@ pub(super) async fn run(member: &Member) {
         for address in &replies {
             record_answer(member, *address, now_ms);
         }
+        member
+            .health
+            .measurements()
+            .nodes
+            .pinged(&round, &replies, now_ms);
         round.retain(|target| !replies.contains(&target.address));
         if !round.is_empty() {
             knocking.push(knock_all(member, round, slowdown));

@@ -9,7 +9,8 @@ mod survey;
 use khactl_errors::codes;
 use khactl_kube::fencing::Node;
 use khactl_kube::{Api, ApiError};
-use khactl_model::event::{self, Event};
+use khactl_model::automation::Action;
+use khactl_model::event::Event;
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::{FENCING_LEVEL, FenceCommand, FenceStage};
 use khactl_model::status::Problem;
@@ -145,6 +146,19 @@ pub(crate) async fn confirm(
     (name, id): (&str, u64),
     cause: &str,
 ) -> Result<(), AgentError> {
+    let is_automatic = member
+        .cluster
+        .state()
+        .nodes
+        .fencing
+        .fences
+        .get(name)
+        .is_some_and(|fence| fence.automatic);
+    let action = if is_automatic {
+        Action::FenceNode
+    } else {
+        Action::FinishFence
+    };
     let command = FenceCommand::Advance {
         name: name.to_owned(),
         id,
@@ -154,9 +168,8 @@ pub(crate) async fn confirm(
     tracing::warn!(node = name, "the node is fenced: {cause}");
     let message = format!("{name} is fenced, and its Pods are moved");
     member.monitoring.record(Event {
-        cause: cause.to_owned(),
         actor: actor.to_owned(),
-        ..Event::new(time::wall_ms(), name, event::NODE_FENCED, message)
+        ..action.event(time::wall_ms(), name, message, cause.to_owned())
     });
     Ok(())
 }

@@ -2,10 +2,11 @@
 
 use khactl_kube::managed_node::{ManagedNode, Marks};
 use khactl_kube::{Api, ApiError, removed_nodes};
+use khactl_model::automation::{Action, Permit};
 use khactl_model::nodes::NodeObject;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, RecordCommand};
-use khactl_plan::monitoring::nodes::NETWORK_DOWN_TAINT;
+use khactl_plan::monitoring::nodes::{NETWORK_DOWN_TAINT, NodesView};
 use khactl_plan::nodes::{
     RemovedNodes, deletes_object, has_kubelet, labels, members_run_kubelets, needs_fresh_objects,
     pod_range_changes, taints,
@@ -205,6 +206,28 @@ async fn update_records(
     changed
 }
 
+async fn delete(
+    member: &Member,
+    api: &Api,
+    node: &ManagedNode,
+    permit: Permit,
+) -> Result<(), ApiError> {
+    node.delete(api).await?;
+    let message = format!("deleted the Node {}", node.name());
+    // A Node with a finalizer is deleted in every pass.
+    let created_ms = node.facts().created_at_s.saturating_mul(1_000);
+    let is_known = member
+        .monitoring
+        .events
+        .borrow()
+        .iter()
+        .any(|event| event.message == message && event.at_ms >= created_ms);
+    if !is_known {
+        member.acted(permit, node.name(), message);
+    }
+    Ok(())
+}
+
 /// Returns whether every write succeeded.
 async fn update_objects(
     member: &Member,
@@ -223,7 +246,11 @@ async fn update_objects(
             && deletes_object(&state, name, node.key_pin()))
             || removed.has_returned(&state, name, &node.facts())
         {
-            node.delete(api).await
+            let evidence = "the host has been removed from the cluster";
+            let Some(permit) = member.permit(Action::CleanRemovedHost, name, evidence) else {
+                continue;
+            };
+            delete(member, api, node, permit).await
         } else if has_kubelet(spec, &state, name)
                 // A node whose pool the spec lacks keeps its labels and taints.
                 && let Some(own) = spec.for_pool(state.pool_of(name))
@@ -234,6 +261,19 @@ async fn update_objects(
             }
             let record = &state.nodes.records[name];
             let marked = node.mark(api, &record.key_pin, &wanted, removable).await;
+            if marked.is_ok()
+                && network_down.contains(name)
+                && !NodesView::has_network_taint(&node.facts())
+            {
+                let message = format!("tainted {name} with {NETWORK_DOWN_TAINT}");
+                let evidence = "most paths of its pod network carry no packets".to_owned();
+                member.monitoring.record(Action::TaintNode.event(
+                    time::wall_ms(),
+                    name,
+                    message,
+                    evidence,
+                ));
+            }
             if spec
                 .effective_pod_cidr()
                 .ranges()

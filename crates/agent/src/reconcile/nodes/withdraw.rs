@@ -4,7 +4,8 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use khactl_errors::counted;
 use khactl_kube::ApiError;
 use khactl_kube::pod_readiness::{EndpointSlice, Pod, replaceable};
-use khactl_model::event::{self, Event};
+use khactl_model::automation::Action;
+use khactl_model::event::Event;
 use khactl_plan::nodes::lost::can_take_over;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -44,9 +45,10 @@ pub(super) async fn run(member: &Member, node: &str, permits: &Semaphore) {
             let pods = counted(marked.len() - before, "Pod", "Pods");
             let message = format!("marked {pods} of the lost node {node} as not ready");
             tracing::info!("{message}");
+            let evidence = "no member reaches it by ping or TCP".to_owned();
             member.monitoring.record(Event {
                 duration_ms: Some(time::boot_ms() - began_ms),
-                ..Event::new(time::wall_ms(), node, event::PODS_WITHDRAWN, message)
+                ..Action::WithdrawPods.event(time::wall_ms(), node, message, evidence)
             });
         }
         let has_failed = !matches!(outcome, Ok(Ok(_)));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use khactl_errors::{codes, counted};
 use khactl_model::event::{self, Event};
-use khactl_model::nodes::Reach;
+use khactl_model::nodes::{NodeObject, Reach};
 use khactl_model::state::NodeRecord;
 use khactl_model::status::Problem;
 
@@ -80,6 +80,11 @@ impl NodesView<'_> {
         events
     }
 
+    pub fn has_network_taint(object: &NodeObject) -> bool {
+        let managed = object.annotations.get(MANAGED);
+        managed.is_some_and(|ids| ids.split(',').any(|id| id == NETWORK_DOWN_TAINT))
+    }
+
     /// The nodes that get [`NETWORK_DOWN_TAINT`]. One that has it keeps it until a path carries a packet again, so that a new leader
     /// or a peer's reboot does not remove it.
     pub fn network_down(&self) -> BTreeSet<String> {
@@ -93,10 +98,7 @@ impl NodesView<'_> {
         };
         let mut down: BTreeSet<String> = paths.down.iter().map(|name| (*name).to_owned()).collect();
         for (name, object) in self.facts.objects.iter().flatten() {
-            let managed = object.annotations.get(MANAGED);
-            let is_tainted =
-                managed.is_some_and(|ids| ids.split(',').any(|id| id == NETWORK_DOWN_TAINT));
-            if is_tainted && !has_recovered(name) {
+            if Self::has_network_taint(object) && !has_recovered(name) {
                 down.insert(name.clone());
             }
         }

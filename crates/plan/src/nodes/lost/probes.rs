@@ -1,6 +1,6 @@
 //! Which nodes one member probes next, and what it has found. Times are milliseconds of its CLOCK_BOOTTIME.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use khactl_model::nodes::{NodeProbes, Silence};
@@ -16,6 +16,8 @@ const WAN_SLOWDOWN: u32 = 3;
 const BATCH: usize = 256;
 /// A result may be this many rounds overdue before it is stale.
 const OVERDUE_ROUNDS: u64 = 6;
+/// Nodes that fall silent together have this long to return: 5 s, and the time to resolve their addresses again.
+const INTERRUPTION_MS: u64 = 7_000;
 pub const KUBELET_PORT: u16 = 10_250;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +34,12 @@ struct Node {
     answered_ms: Option<u64>,
     /// When the first and the last of an unbroken series of probes failed.
     failed_ms: Option<(u64, u64)>,
+    in_service: bool,
+    answers_pings: bool,
+    /// The first sign of its silence, which may be a single missed ping.
+    suspect_ms: Option<u64>,
+    /// When its silence turned out to be shared by half of the nodes.
+    interrupted_ms: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +67,7 @@ impl Probes {
                 .unwrap_or_default();
             let member = state.hosts.get(name);
             node.key_pin.clone_from(&record.key_pin);
+            node.in_service = super::is_in_service(state, name);
             node.ports = vec![KUBELET_PORT];
             node.ports
                 .extend(member.map(|host| host.agent_address().port()));
@@ -104,8 +113,45 @@ impl Probes {
     pub fn answered(&mut self, address: IpAddr, at_ms: u64) -> bool {
         self.nodes.get_mut(&address).is_some_and(|node| {
             node.answered_ms = node.answered_ms.max(Some(at_ms));
+            (node.suspect_ms, node.interrupted_ms) = (None, None);
             node.failed_ms.take().is_some()
         })
+    }
+
+    /// Records which nodes of a round have stopped answering pings. A short interruption may leave no other trace.
+    pub fn pinged(&mut self, round: &[Target], replies: &BTreeSet<IpAddr>, now_ms: u64) {
+        for target in round {
+            let answers = replies.contains(&target.address);
+            if let Some(node) = self.nodes.get_mut(&target.address)
+                && std::mem::replace(&mut node.answers_pings, answers)
+                && !answers
+            {
+                node.suspect_ms.get_or_insert(now_ms);
+            }
+        }
+        self.note_interruption(now_ms);
+    }
+
+    /// Marks the nodes that have just fallen silent together, if half of all are now silent.
+    fn note_interruption(&mut self, now_ms: u64) {
+        let stale_ms = self.stale_ms();
+        let (mut total, mut silent, mut recent) = (0_usize, 0_usize, Vec::new());
+        for node in self.nodes.values_mut().filter(|node| node.in_service) {
+            total += 1;
+            if let Some(since_ms) = node.answered_ms.and(node.suspect_ms) {
+                silent += 1;
+                if now_ms <= since_ms + stale_ms {
+                    recent.push(node);
+                }
+            }
+        }
+        if recent.len() >= 2 && silent * 2 >= total {
+            // They share one time, so that the end of the wait does not look like the loss of a few.
+            let began_ms = recent.iter().filter_map(|node| node.interrupted_ms).min();
+            for node in recent {
+                node.interrupted_ms = began_ms.or(Some(now_ms));
+            }
+        }
     }
 
     /// Records the nodes of one round that have answered nothing since `began_ms`. Returns whether any of them was not silent before.
@@ -121,9 +167,11 @@ impl Probes {
             let unbroken = node
                 .failed_ms
                 .filter(|(_, last_ms)| now_ms <= last_ms + stale_ms);
+            node.suspect_ms.get_or_insert(now_ms);
             new += usize::from(unbroken.is_none());
             node.failed_ms = Some((unbroken.map_or(now_ms, |(first_ms, _)| first_ms), now_ms));
         }
+        self.note_interruption(now_ms);
         // The first rounds of a mass loss would look like the loss of a minority.
         let mass_loss = NodeProbes::LISTED_MAX.min(self.nodes.len() / 2);
         let rounds = self.rounds();
@@ -140,7 +188,15 @@ impl Probes {
         }
         let (mut report, stale_ms) = (NodeProbes::default(), self.stale_ms());
         let is_recent = |at_ms: u64| now_ms <= at_ms + stale_ms;
+        let wait_ms = INTERRUPTION_MS + 2 * self.cycle_ms();
         for (address, node) in &self.nodes {
+            // It counts as reached, so the last node to return from an interruption is not lost.
+            if node
+                .interrupted_ms
+                .is_some_and(|at_ms| now_ms < at_ms + wait_ms)
+            {
+                continue;
+            }
             match node.failed_ms {
                 Some((first_ms, last_ms)) if is_recent(last_ms) => {
                     let silence = Silence {

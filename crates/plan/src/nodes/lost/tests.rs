@@ -229,11 +229,40 @@ fn report_and_lower_levels_have_the_verdict_without_its_consequences() {
 fn a_mass_loss_withdraws_nothing_in_any_round() {
     for (nodes, last_up) in [(4, 2), (400, 200), (1_000, 1), (1_000, 500), (1_000, 700)] {
         let mut world = World::healthy(nodes);
-        for _ in 0..12 {
+        for _ in 0..30 {
             world.run(1, |_, to| to <= address(last_up));
             assert_eq!(world.withdrawn(), "", "{nodes} {last_up}");
         }
         assert!(world.facts.mass_loss, "{nodes} {last_up}");
+    }
+}
+
+#[test]
+fn the_last_node_to_return_from_an_interruption_is_not_lost() {
+    for rounds in 1..=10 {
+        let mut world = World::healthy(5);
+        for round in 0..rounds + 4 {
+            world.run(1, |_, to| round >= rounds && to != address(5));
+            assert_eq!(world.withdrawn(), "", "{rounds} {round}");
+        }
+        world.run(1, |_, to| to < address(4));
+        assert_eq!(world.withdrawn(), "n4", "a new loss does not wait");
+        world.run(12, without(5));
+        assert_eq!(world.withdrawn(), "n5", "it has never returned");
+    }
+}
+
+#[test]
+fn missed_pings_show_an_interruption_unless_they_are_always_blocked() {
+    for (answering, expected) in [(4, ""), (0, "n4")] {
+        let mut world = World::healthy(4);
+        for probes in world.members.values_mut() {
+            let (round, replies) = (probes.next_round(), (1..=answering).map(address).collect());
+            probes.pinged(&round, &replies, world.now_ms);
+            probes.pinged(&round, &BTreeSet::new(), world.now_ms);
+        }
+        world.run(2, without(4));
+        assert_eq!(world.withdrawn(), expected);
     }
 }
 
@@ -245,6 +274,7 @@ fn a_rack_of_a_large_cluster_or_a_node_beside_one_in_maintenance_is_withdrawn() 
 
     let mut world = World::healthy(4);
     world.state.nodes.maintenance.insert("n3".into(), 0);
+    world.follow();
     world.run(1, |_, to| to <= address(2));
     assert_eq!(world.withdrawn(), "n3 n4");
 }

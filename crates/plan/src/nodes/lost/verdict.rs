@@ -39,9 +39,7 @@ impl Evidence<'_> {
                 continue;
             }
             let found = self.reach(name, record.address);
-            // A host that is off on purpose says nothing about the measurement.
-            let is_fenced = nodes.fencing.confirmed(name).is_some();
-            if !record.stopping && !is_fenced && !nodes.maintenance.contains_key(name) {
+            if super::is_in_service(self.state, name) {
                 in_service += 1;
                 unreachable += usize::from(matches!(found, Reach::Unreachable { .. }));
                 any_lost |= found.is_lost();

@@ -2,10 +2,11 @@
 
 use khactl_errors::codes;
 use khactl_kube::fencing::lease_version;
+use khactl_model::automation::{Action, Permit};
 use khactl_model::event::{self, Event};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{FenceCommand, FenceStage};
-use khactl_plan::nodes::fencing::{Leases, Verdict};
+use khactl_plan::nodes::fencing::{AT_LIMIT, LOSS_MS, Leases, Verdict};
 use khactl_plan::operation::fencing::obstacle;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,6 +22,8 @@ use crate::state::member::Member;
 use crate::time;
 
 const SOURCE: &str = "fence-command";
+const EVIDENCE: &str = "no member has reached it for 15 s, and its Lease was not renewed";
+const PAUSED: &str = "the automation is paused";
 /// The Leases of more lost nodes are read once these are fenced.
 const WATCHED_MAX: usize = 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,6 +42,7 @@ struct Failure {
 pub(crate) fn verdict(member: &Member, spec: &ClusterSpec, name: &str, leases: &Leases) -> Verdict {
     let obstacle = with_cluster_cx(member, CONTEXT, |cx| obstacle(cx, name));
     let obstacle = obstacle.unwrap_or_else(|error| Some(error.cause));
+    let obstacle = obstacle.or_else(|| member.paused_until_ms().map(|_| PAUSED.to_owned()));
     with_view(member, spec, |view| view.automatic(name, leases, obstacle))
 }
 
@@ -67,7 +71,8 @@ pub(super) async fn run(member: &Member) {
         report(member, &failures);
         // Nodes whose command keeps failing must not keep the others waiting.
         lost.sort_by_key(|name| failures.get(name).map(|failure| failure.retry_ms));
-        lost.retain(|name| !matches!(verdict(member, &spec, name, &leases), Verdict::Refused(_)));
+        // A refused node loses its reads of the Lease, so its silence is measured again after a pause.
+        drop_refused(member, &spec, &leases, &mut lost);
         lost.truncate(WATCHED_MAX);
         leases.retain(|name| lost.iter().any(|known| known == name));
         let reads = lost.iter().map(|name| read_lease(member, name));
@@ -85,12 +90,35 @@ pub(super) async fn run(member: &Member) {
             }
         });
         if let Some((name, command)) = due
-            && let Err(cause) = Box::pin(fence(member, &spec, name, command)).await
+            && let Some(permit) = member.permit(Action::FenceNode, name, EVIDENCE)
+            && let Err(cause) = Box::pin(fence(member, &spec, name, command, permit)).await
         {
             let failure = failed(member, name, cause, failures.get(name));
             failures.insert(name.clone(), failure);
         }
     }
+}
+
+/// Also shows which of the nodes the pause or the total holds back.
+fn drop_refused(member: &Member, spec: &ClusterSpec, leases: &Leases, lost: &mut Vec<String>) {
+    let mut problems = Vec::new();
+    lost.retain(|name| {
+        let Verdict::Refused(cause) = verdict(member, spec, name, leases) else {
+            return true;
+        };
+        let is_overdue = with_view(member, spec, |view| view.unreachable_ms(name)) >= Some(LOSS_MS);
+        if is_overdue && cause == PAUSED {
+            let _refused = member.permit(Action::FenceNode, name, "no member reaches it");
+        } else if is_overdue && cause == AT_LIMIT && problems.len() < WATCHED_MAX {
+            let text = format!("it is lost, and is not fenced, because {cause}");
+            let advice = format!(
+                "power on or remove a fenced node; if this one is certainly off, run `khactl node fence {name} --powered-off`"
+            );
+            problems.push(problem(codes::NODE_FENCE_AT_LIMIT, name, text, advice));
+        }
+        false
+    });
+    publish(member, "fence-limit", problems);
 }
 
 async fn read_lease(member: &Member, name: &str) -> Option<String> {
@@ -120,11 +148,17 @@ async fn fence(
     spec: &ClusterSpec,
     name: &str,
     command: FenceCommand,
+    permit: Permit,
 ) -> Result<(), String> {
     let job = Job::power_off(spec, &member.cluster.state(), name).ok_or("the node is gone")?;
     let actor = actor(member);
     let begun = begin(member, &actor, name, command).await;
     let id = begun.map_err(|error| error.cause)?;
+    // Beginning may take seconds. A later pause lets the command finish, because the node may already be off.
+    if member.paused_until_ms().is_some() {
+        cancel(member, name, id).await;
+        return Ok(());
+    }
     tracing::warn!(node = name, "powering off a lost node");
     let outcome = tokio::select! {
         biased;
@@ -135,8 +169,11 @@ async fn fence(
         cancel(member, name, id).await;
         return outcome;
     }
-    let cause = "it was lost, and the fence command has powered it off";
-    let confirmed = confirm(member, &actor, (name, id), cause).await;
+    let cause = format!(
+        "{}; the fence command has powered it off",
+        permit.evidence()
+    );
+    let confirmed = confirm(member, &actor, (name, id), &cause).await;
     confirmed.map_err(|error| error.cause)
 }
 

@@ -4,6 +4,7 @@ use futures::StreamExt;
 use khactl_errors::codes;
 use khactl_kube::fencing::{Node, lease_version, pod_uids};
 use khactl_kube::{Api, ApiError};
+use khactl_model::automation::Action;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{FenceCommand, Held, UnsettledRestore};
 use khactl_model::status::Problem;
@@ -154,6 +155,18 @@ async fn try_prune(
             ?keys,
             "deleted restored Pods that their nodes do not report; their StatefulSets will replace them"
         );
+        let names: Vec<String> = keys
+            .iter()
+            .map(|key| key.replacen(&format!("{prefix}pods/"), "", 1))
+            .collect();
+        let message = format!("deleted restored stateful Pods: {}", list_pods(&names));
+        let evidence = "their nodes do not report them, so they may have successors".to_owned();
+        member.monitoring.record(Action::DeleteRestoredPods.event(
+            time::wall_ms(),
+            "",
+            message,
+            evidence,
+        ));
     }
     Ok(true)
 }
