@@ -106,6 +106,8 @@ impl Cluster {
         match fault {
             NodeFault::DamagedDatabase => self.keeping_own_image(node, || {
                 self.while_off(node, || {
+                    // A long run injects this fault more often than khanode's limit of three rebuilds in an hour.
+                    fs::write(disk.join("khactl-node/automation.json"), "{}")?;
                     let mut bytes = fs::read(disk.join(DATABASE))?;
                     bytes[DATABASE_HEADER..].fill(0);
                     Ok(fs::write(disk.join(DATABASE), bytes)?)

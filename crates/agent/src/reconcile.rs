@@ -14,6 +14,7 @@ pub(crate) mod nodes;
 pub(crate) mod observe;
 pub(crate) mod own_files;
 pub(crate) mod own_steps;
+pub(crate) mod pause;
 pub(crate) mod placement_loop;
 pub(crate) mod prober;
 pub(crate) mod recorder;

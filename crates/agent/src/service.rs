@@ -4,6 +4,7 @@
 pub(crate) mod access;
 pub(crate) mod admin;
 pub(crate) mod alerts;
+mod automation;
 mod backup;
 pub(crate) mod backup_copies;
 pub(crate) mod bundle;

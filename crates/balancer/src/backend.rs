@@ -8,7 +8,7 @@ use std::time::Duration;
 use khactl_sys::clock::monotonic;
 use tokio::sync::{Notify, watch};
 
-use crate::check_history::{CheckHistory, Failure};
+use crate::check_history::{CheckHistory, Failure, Peer, Reset};
 use crate::config::{BackendConfig, HealthConfig};
 use crate::health::Health;
 use crate::latency::LatencyEwma;
@@ -50,6 +50,8 @@ struct State {
     record: CheckHistory,
     /// Its connections were reset because it fails or is evicted while another backend is healthy.
     cut_off: bool,
+    last_reset: Option<LastReset>,
+    is_spared: bool,
     suspicion: Suspicion,
     reason: String,
 }
@@ -81,12 +83,26 @@ pub(crate) struct Counters {
     pub(crate) bytes_to_client: AtomicU64,
 }
 
+/// The last time that a backend lost open connections.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LastReset {
+    /// On CLOCK_MONOTONIC.
+    pub at: Duration,
+    pub kind: Reset,
+    pub connections: u64,
+    /// How its check failed; empty if it was healthy.
+    pub reason: String,
+}
+
 /// The reported status of a backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackendStatus {
     pub backend: BackendConfig,
     /// According to its health checks.
     pub healthy: bool,
+    /// It is unhealthy, but makes progress.
+    pub busy: bool,
+    pub last_reset: Option<LastReset>,
     /// A connection or check failed since its last successful check, so it is tried last.
     pub suspect: bool,
     /// Why it is unhealthy; empty if it is healthy.
@@ -113,7 +129,7 @@ impl Backend {
                 config,
                 health: Health::new(health.rise, health.fall),
                 record: CheckHistory::default(),
-                cut_off: false,
+                cut_off: false, last_reset: None, is_spared: false,
                 suspicion: Suspicion::default(),
                 reason: "not checked yet".to_owned(),
             }),
@@ -144,22 +160,33 @@ impl Backend {
         self.state().health.is_healthy()
     }
 
-    /// Returns the check history if the backend is healthy.
-    pub(crate) fn history_if_healthy(&self) -> Option<CheckHistory> {
+    pub(crate) fn as_peer(&self) -> Peer {
         let state = self.state();
-        state.health.is_healthy().then_some(state.record)
+        Peer { history: state.record, is_healthy: state.health.is_healthy(), is_local: state.config.preferred }
     }
 
-    /// An unhealthy backend's connections are reset once a healthy one proves that the failure is isolated and any grace period has
-    /// passed, and an evicted one's once another is available. Returns whether that begins now; the caller then calls [`Self::cut`].
-    pub(crate) fn begins_cut_off(&self, healthy: &[CheckHistory], any_available: bool) -> bool {
+    pub(crate) fn set_spared(&self, is_spared: bool) {
+        self.state().is_spared = is_spared;
+    }
+
+    /// An unhealthy backend's connections are reset when its history says so, and an evicted one's once another is available. Returns
+    /// whether that begins now; the caller then calls [`Self::cut`].
+    pub(crate) fn begins_cut_off(&self, peers: &[Peer], any_available: bool) -> bool {
         let mut state = self.state();
         let at = monotonic();
-        let fails_alone = |other| state.record.fails_alone(other, at);
-        let now = (state.health.is_unhealthy() && healthy.iter().any(fails_alone))
-            || (state.config.evicted && state.config.draining && any_available);
-        let before = std::mem::replace(&mut state.cut_off, now);
-        now && !before
+        let is_evicted = state.config.evicted && state.config.draining && any_available;
+        let failed = state.record.reset(state.is_spared, peers, at);
+        let reset = failed.filter(|_| state.health.is_unhealthy()).or(is_evicted.then_some(Reset::Evicted));
+        let before = std::mem::replace(&mut state.cut_off, reset.is_some());
+        let Some(kind) = reset.filter(|_| !before) else {
+            return false;
+        };
+        let connections = self.counters.open.load(Ordering::Relaxed);
+        if connections > 0 {
+            let reason = state.reason.clone();
+            state.last_reset = Some(LastReset { at, kind, connections, reason });
+        }
+        true
     }
 
     pub(crate) fn is_draining(&self) -> bool {
@@ -199,16 +226,13 @@ impl Backend {
     pub(crate) fn observe(&self, sent_at: Duration, result: Result<(), Unready>) -> bool {
         let mut state = self.state();
         let changed = state.health.observe(result.is_ok());
-        let now = monotonic();
-        state.record.note(sent_at, result.is_ok(), changed, now);
+        let failure = result.as_ref().err().map(|unready| unready.kind);
+        state.record.note(sent_at, failure, changed, monotonic());
         state.suspicion.observe(if result.is_ok() {
             Evidence::CheckPassed
         } else {
             Evidence::CheckFailed
         });
-        if let Err(unready) = &result {
-            state.record.note_failure(unready.kind, now);
-        }
         state.reason = match result {
             Err(unready) => unready.why,
             Ok(()) if state.health.is_healthy() => String::new(),
@@ -295,6 +319,8 @@ impl Backend {
         let state = self.state();
         BackendStatus {
             backend: state.config.clone(),
+busy: state.health.is_unhealthy() && state.record.is_busy(state.is_spared, monotonic()),
+last_reset: state.last_reset.clone(),
             healthy: state.health.is_healthy(),
             suspect: state.suspicion.is_suspect(),
             reason: if state.health.is_healthy() {

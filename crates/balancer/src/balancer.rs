@@ -10,11 +10,12 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use crate::backend::{Backend, BackendStatus, Choice};
-use crate::check_history::CheckHistory;
+use crate::check_history::Peer;
 use crate::clients::{Client, ClientSet, Clients};
 use crate::config::{BalancerConfig, Limits, Method, Network};
 use crate::half_open::{HalfOpen, HalfOpenClients};
 use crate::limit::{ConnectionLimit, descriptor_capacity, limit};
+use crate::node_check::can_take_clients;
 use crate::permits::{Permit, Permits};
 use crate::pick::{Candidate, Picker};
 use crate::proxy;
@@ -209,6 +210,9 @@ impl Shared {
         config: &BalancerConfig,
         backends: Vec<Arc<Backend>>,
     ) -> Vec<Arc<Backend>> {
+        for backend in &backends {
+backend.set_spared(config.spared.contains(&backend.address()));
+}
         let mut current = self.current();
         current.method = config.method;
         current.backends_speak_tls = config.health.scheme.is_tls();
@@ -334,20 +338,22 @@ impl Shared {
         // The channel's lock serializes evaluations, so the later of two threads sees both results.
         self.any_healthy.send_if_modified(|present| {
             let backends = self.backends();
-            let healthy: Vec<CheckHistory> = backends
-                .iter()
-                .filter_map(|backend| backend.history_if_healthy())
-                .collect();
+            let peer = |backend: &Arc<Backend>| {
+let mut peer = backend.as_peer();
+peer.is_healthy &= can_take_clients(&self.config.borrow(), backend.address());
+peer
+};
+let all: Vec<Peer> = backends.iter().map(peer).collect();
             let any_available = backends.iter().any(|backend| backend.is_available());
-            for backend in &backends {
-                if backend.begins_cut_off(&healthy, any_available) {
+            for (index, backend) in backends.iter().enumerate() {
+ let peers = [&all[..index], &all[index + 1..]].concat();
+ if backend.begins_cut_off(&peers, any_available) {
                     self.clients.note_cut(monotonic());
                     backend.cut();
                 }
             }
-            let changed = *present == healthy.is_empty();
-            *present = !healthy.is_empty();
-            changed
+let any_healthy = backends.iter().any(|backend| backend.is_healthy());
+std::mem::replace(present, any_healthy) != any_healthy
         });
     }
 

@@ -2,7 +2,9 @@
 //! else that an idle balancer does. Thresholds are in `health`, and timing is in `schedule`.
 
 use std::future::pending;
+use std::io::ErrorKind;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::Request;
@@ -28,6 +30,9 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// Appears in kube-apiserver's `/readyz` response after SIGTERM.
 const SHUTDOWN_MARKER: &str = "[-]shutdown failed";
+
+/// How long a nearby kernel may take to accept a connection.
+const ACCEPT_TIME: Duration = Duration::from_millis(25);
 
 /// The checks of one backend.
 pub(crate) struct Check {
@@ -69,13 +74,25 @@ impl Check {
         }
         let kept = kept.filter(|kept| !kept.requests.is_closed() && kept.requests.is_ready());
         let deadline = self.health.timeout;
-        match timeout(deadline, self.exchange(kept)).await {
-            Ok(answer) => answer.map(Some),
-            Err(_elapsed) => Err(Unready {
-                why: format!("no answer within {} ms", deadline.as_millis()),
-                kind: Failure::Silent,
-            }),
+        let mut has_connected = false;
+        let request = async {
+            if let Some(kept) = kept {
+                return self.exchange(kept).await;
+            }
+            let stream = self.connect().await?;
+            has_connected = true;
+            self.exchange(self.begin_http(stream).await?).await
+        };
+        if let Ok(answer) = timeout(deadline, request).await {
+            return answer.map(Some);
         }
+        // The kernel accepts for a process that is busy or hung, and also once a short interruption has ended.
+        let limit = (ACCEPT_TIME + 3 * self.backend.connect_latency.time()).min(deadline);
+        let is_reachable = has_connected || matches!(timeout(limit, self.connect()).await, Ok(Ok(_)));
+        Err(Unready {
+            why: format!("no answer within {} ms", deadline.as_millis()),
+            kind: if is_reachable { Failure::Silent } else { Failure::Unreachable },
+        })
     }
 
     /// Uses a new connection, because only the answer to a SYN shows whether the node itself is up.
@@ -83,18 +100,14 @@ impl Check {
         let Some(stream) = reach(&self.backend, check, &self.health).await? else {
             return Ok(());
         };
-        let request = async { self.exchange(Some(self.begin_http(stream).await?)).await };
+        let request = async { self.exchange(self.begin_http(stream).await?).await };
         match timeout(self.health.timeout, request).await {
             Ok(answer) => answer.map(drop).map_err(|unready| declined(unready.why)),
             Err(_elapsed) => Err(declined("no answer to the request".to_owned())),
         }
     }
 
-    async fn exchange(&self, kept: Option<IdleConnection>) -> Result<IdleConnection, Unready> {
-        let mut kept = match kept {
-            Some(kept) => kept,
-            None => self.connect().await?,
-        };
+    async fn exchange(&self, mut kept: IdleConnection) -> Result<IdleConnection, Unready> {
         let request = Request::get(self.health.path.as_str())
             .header(HOST, self.backend.address().to_string())
             .header(USER_AGENT, "khavip")
@@ -119,16 +132,17 @@ impl Check {
                 kind: Failure::ShuttingDown,
             })
         } else {
-            Err(format!("answered {status}").into())
+            Err(Unready { why: format!("answered {status}"), kind: Failure::NotReady })
         }
     }
 
-    async fn connect(&self) -> Result<IdleConnection, String> {
+    async fn connect(&self) -> Result<TcpStream, Unready> {
         let address = self.backend.address();
         let began = monotonic();
         let mut stream = TcpStream::connect(address)
             .await
-            .map_err(|cause| format!("connecting failed: {cause}"))?;
+            .map_err(|cause| Unready { why: format!("connecting failed: {cause}"), kind: match cause.kind() {
+ ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Failure::Broken, _ => Failure::Unreachable } })?;
         self.backend
             .connect_latency
             .record(monotonic().saturating_sub(began));
@@ -141,7 +155,7 @@ impl Check {
                 .await
                 .map_err(|cause| format!("connecting failed: {cause}"))?;
         }
-        self.begin_http(stream).await
+        Ok(stream)
     }
 
     async fn begin_http(&self, stream: TcpStream) -> Result<IdleConnection, String> {

@@ -1,4 +1,4 @@
-//! Decides whether failed checks are specific to one backend or have a shared cause. Pure.
+//! Decides whether the connections of a backend that fails its checks are reset. Pure.
 //!
 //! With a shared cause (no etcd leader, a wrong path in the spec), backends fail one after another and recover one after another.
 //! Clients that were reset in between would have no better backend.
@@ -14,15 +14,22 @@ use std::time::Duration;
 /// sends its clients away and waits for in-flight requests. Longer requests, such as watches, would delay its exit.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 
-/// The time for which a busy backend may stay unhealthy and keep its connections. Resetting them would fail requests that are about to
+/// For how long a backend keeps its connections after it last served a client. Resetting them would fail requests that are about to
 /// succeed, and pass the load on to the next backend.
 const BUSY_GRACE: Duration = Duration::from_secs(3);
 
+/// For how long a backend may be unreachable while no other remote one answers either. The fault is then probably the network's.
+const ISOLATION_GRACE: Duration = Duration::from_secs(6);
+
 /// What a failed check says about the backend's open connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Failure {
-    /// It refused, or answered with an error.
+pub enum Failure {
+    /// It refused or closed the connection.
     Broken,
+    /// Its kernel neither accepts nor refuses a connection.
+    Unreachable,
+    /// It answered with an error.
+    NotReady,
     /// It did not answer in time.
     Silent,
     /// It did not answer in time, but served a client meanwhile, or is receiving the clients of a draining backend.
@@ -33,9 +40,31 @@ pub(crate) enum Failure {
     Declined,
 }
 
+/// Why a backend's connections are reset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reset {
+    /// Its process or its host is gone.
+    Dead,
+    /// It is running, and makes no progress.
+    Stalled,
+    /// The configuration asks for it.
+    Evicted,
+    /// It is stopping, and has had the time to finish its requests.
+    Stopping,
+}
+
+/// Another backend, with which a failing one is compared.
+#[derive(Debug, Clone, Copy)]
+pub struct Peer {
+    pub history: CheckHistory,
+    pub is_healthy: bool,
+    /// It is on this host, so its answers say nothing about the network.
+    pub is_local: bool,
+}
+
 /// The timestamps of one backend's check results, on CLOCK_MONOTONIC.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct CheckHistory {
+pub struct CheckHistory {
     /// When the health state last changed.
     changed_at: Duration,
     /// When the last successful check was sent.
@@ -44,44 +73,76 @@ pub(crate) struct CheckHistory {
     last_failure: Duration,
     /// When it first reported shutting down. It soon stops accepting connections, but finishes the open ones.
     shutdown: Option<Duration>,
-    /// How the last failed check failed.
+    /// How the last check failed; `None` if it passed.
     failure: Option<Failure>,
+    /// When it was last found busy while it was unhealthy.
+    busy_at: Option<Duration>,
+    /// Since when its host has been reachable.
+    reachable_since: Duration,
 }
 
 impl CheckHistory {
     /// Records the result of a check sent at `sent_at`, and whether it changed the health state.
-    pub(crate) fn note(&mut self, sent_at: Duration, passed: bool, changed: bool, now: Duration) {
-        let last = if passed {
-            &mut self.last_pass
-        } else {
-            &mut self.last_failure
+    pub fn note(&mut self, sent_at: Duration, failure: Option<Failure>, changed: bool, now: Duration) {
+        let last = match failure {
+            None => &mut self.last_pass,
+            Some(_) => &mut self.last_failure,
         };
         *last = sent_at.max(*last);
         if changed {
-            self.changed_at = now;
+            (self.changed_at, self.busy_at) = (now, None);
         }
-        if passed {
-            self.shutdown = None;
+        if std::mem::replace(&mut self.failure, failure) == Some(Failure::Unreachable) {
+            self.reachable_since = now;
         }
-    }
-
-    /// Records how a check failed.
-    pub(crate) fn note_failure(&mut self, kind: Failure, now: Duration) {
-        self.failure = Some(kind);
-        if kind == Failure::ShuttingDown {
-            self.shutdown.get_or_insert(now);
+        match failure {
+            None => self.shutdown = None,
+            Some(Failure::ShuttingDown) => self.shutdown = self.shutdown.or(Some(now)),
+            Some(Failure::Busy) => self.busy_at = Some(now),
+            Some(_) => {}
         }
     }
 
-    /// Whether `healthy` proves that this unhealthy backend fails alone: it was healthy at this backend's last failure, and passed a
-    /// check sent after this backend became unhealthy. Always false during a grace period.
-    pub(crate) fn fails_alone(&self, healthy: &Self, now: Duration) -> bool {
-        let in_grace = self
-            .shutdown
-            .is_some_and(|since| now < since + SHUTDOWN_GRACE)
-            || (self.failure == Some(Failure::Busy) && now < self.changed_at + BUSY_GRACE)
-            || self.failure == Some(Failure::Declined);
-        !in_grace && healthy.changed_at <= self.last_failure && healthy.last_pass >= self.changed_at
+    /// Whether this unhealthy backend is only slow. `is_spared` is that of its configuration.
+    pub fn is_busy(&self, is_spared: bool, now: Duration) -> bool {
+        match self.failure {
+            None => true,
+            Some(Failure::Silent | Failure::Busy) => is_spared || self.busy_at.is_some_and(|at| now < at + BUSY_GRACE),
+            Some(Failure::NotReady) => is_spared,
+            Some(_) => false,
+        }
+    }
+
+    /// Why the connections of this unhealthy backend are to be reset, if they are.
+    pub fn reset(&self, is_spared: bool, peers: &[Peer], now: Duration) -> Option<Reset> {
+        if !peers.iter().any(|peer| peer.is_healthy && self.fails_alone(&peer.history)) {
+            return None;
+        }
+        if let Some(since) = self.shutdown {
+            return (now >= since + SHUTDOWN_GRACE).then_some(Reset::Stopping);
+        }
+        match self.failure? {
+            Failure::Declined => None,
+            Failure::Broken => Some(Reset::Dead),
+            Failure::Unreachable => (self.is_unreachable_alone(peers) || now >= self.changed_at + ISOLATION_GRACE).then_some(Reset::Dead),
+            _ => (!self.is_busy(is_spared, now)).then_some(Reset::Stalled),
+        }
+    }
+
+    /// Whether `healthy` was healthy at this backend's last failure, and passed a check sent after this backend became unhealthy.
+    fn fails_alone(&self, healthy: &Self) -> bool {
+        healthy.changed_at <= self.last_failure && healthy.last_pass >= self.changed_at
+    }
+
+    /// The same for the network. The local API server is no proof, because it caches its check of etcd for seconds.
+    fn is_unreachable_alone(&self, peers: &[Peer]) -> bool {
+        let remote = || peers.iter().filter(|peer| !peer.is_local).map(|peer| &peer.history);
+        remote().next().is_none()
+            || remote().any(|other| {
+                other.failure != Some(Failure::Unreachable)
+                    && other.reachable_since <= self.last_failure
+                    && other.last_pass.max(other.last_failure) >= self.changed_at
+            })
     }
 }
 
@@ -93,59 +154,85 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    /// A backend that passed a check at 0, followed by these results: (sent, received, passed, state changed).
-    fn record(answers: &[(u64, u64, bool, bool)]) -> CheckHistory {
+    /// A backend that passed a check at 0, followed by these results: (sent, received, failure, state changed).
+    fn record(answers: &[(u64, u64, Option<Failure>, bool)]) -> CheckHistory {
         let mut record = CheckHistory::default();
-        record.note(ms(0), true, true, ms(1));
-        for &(sent_at, now, passed, changed) in answers {
-            record.note(ms(sent_at), passed, changed, ms(now));
+        record.note(ms(0), None, true, ms(1));
+        for &(sent_at, now, failure, changed) in answers {
+            record.note(ms(sent_at), failure, changed, ms(now));
         }
         record
     }
 
+    /// It is unhealthy from 1,250 ms on.
+    fn failing(kind: Failure) -> CheckHistory {
+        record(&[(500, 1_000, Some(kind), false), (750, 1_250, Some(kind), true)])
+    }
+
+    fn peer(history: CheckHistory) -> Peer {
+        Peer { history, is_healthy: true, is_local: false }
+    }
+
+    fn passes(at: u64) -> [Peer; 1] {
+        [peer(record(&[(at, at + 1, None, false)]))]
+    }
+
     #[test]
     fn a_hung_backend_fails_alone_once_another_passes_later() {
-        let hangs = record(&[(500, 1_000, false, false), (750, 1_250, false, true)]);
-        assert!(!hangs.fails_alone(&record(&[(1_000, 1_001, true, false)]), ms(9_000)));
-        assert!(hangs.fails_alone(&record(&[(1_251, 1_252, true, false)]), ms(9_000)));
+        let hangs = failing(Failure::Silent);
+        assert_eq!(hangs.reset(false, &passes(1_000), ms(9_000)), None);
+        assert_eq!(hangs.reset(false, &passes(1_251), ms(1_252)), Some(Reset::Stalled));
     }
 
     #[test]
     fn a_stopping_backend_gets_a_grace_period() {
-        let mut shutdown = record(&[(500, 501, false, false), (1_000, 1_001, false, true)]);
-        shutdown.note_failure(Failure::ShuttingDown, ms(501));
-        shutdown.note_failure(Failure::ShuttingDown, ms(1_001));
-        let healthy = record(&[(1_500, 1_501, true, false)]);
-        for (now, expected) in [(3_500, false), (3_501, true)] {
-            assert_eq!(shutdown.fails_alone(&healthy, ms(now)), expected);
+        for (now, expected) in [(3_999, None), (4_000, Some(Reset::Stopping))] {
+            assert_eq!(failing(Failure::ShuttingDown).reset(true, &passes(1_500), ms(now)), expected);
         }
     }
 
     #[test]
-    fn a_busy_backend_keeps_its_connections_until_it_is_silent_or_the_grace_period_ends() {
-        let mut busy = record(&[(500, 1_000, false, false), (750, 1_250, false, true)]);
-        busy.note_failure(Failure::Busy, ms(1_250));
-        let healthy = record(&[(1_251, 1_252, true, false)]);
-        for (now, expected) in [(4_249, false), (4_250, true)] {
-            assert_eq!(busy.fails_alone(&healthy, ms(now)), expected);
+    fn a_busy_backend_keeps_its_connections_for_as_long_as_it_serves() {
+        let mut busy = failing(Failure::Busy);
+        busy.note(ms(59_500), Some(Failure::Busy), false, ms(60_000));
+        busy.note(ms(60_000), Some(Failure::Silent), false, ms(60_500));
+        for (now, expected) in [(62_999, None), (63_000, Some(Reset::Stalled))] {
+            assert_eq!(busy.reset(false, &passes(1_251), ms(now)), expected);
         }
-        busy.note_failure(Failure::Silent, ms(1_750));
-        assert!(busy.fails_alone(&healthy, ms(1_750)));
+    }
+
+    #[test]
+    fn a_spared_backend_is_reset_only_if_it_is_gone() {
+        for (kind, expected) in [(Failure::Silent, None), (Failure::NotReady, None), (Failure::Broken, Some(Reset::Dead)), (Failure::Unreachable, Some(Reset::Dead))] {
+            assert_eq!(failing(kind).reset(true, &passes(1_251), ms(1_252)), expected);
+        }
+    }
+
+    #[test]
+    fn an_interruption_of_the_network_resets_nothing() {
+        let mut lost = failing(Failure::Unreachable);
+        let local = Peer { is_local: true, ..passes(1_251)[0] };
+        let mut other = Peer { is_healthy: false, ..peer(lost) };
+        assert_eq!(lost.reset(false, &[local, other], ms(6_000)), None);
+        other.history.note(ms(6_000), None, false, ms(6_001));
+        assert_eq!(lost.reset(false, &[local, other], ms(6_001)), None);
+        lost.note(ms(6_100), Some(Failure::Unreachable), false, ms(6_600));
+        assert_eq!(lost.reset(false, &[local, other], ms(6_600)), Some(Reset::Dead));
     }
 
     #[test]
     fn a_shared_failure_is_not_attributed_to_one_backend() {
-        let first = record(&[(500, 501, false, false), (1_000, 1_001, false, true)]);
-        let next = record(&[(600, 601, false, false)]);
-        assert!(!first.fails_alone(&next, ms(9_000)));
+        let error = Some(Failure::NotReady);
+        let first = record(&[(500, 501, error, false), (1_000, 1_001, error, true)]);
+        assert!(!first.fails_alone(&record(&[(600, 601, error, false)])));
         let mut recovered = first;
-        recovered.note(ms(1_500), true, false, ms(1_501));
-        recovered.note(ms(2_000), true, true, ms(2_001));
-        let mut later = record(&[(600, 601, false, false), (1_100, 1_101, false, true)]);
-        later.note(ms(1_400), false, false, ms(1_401));
-        assert!(!later.fails_alone(&recovered, ms(9_000)));
+        recovered.note(ms(1_500), None, false, ms(1_501));
+        recovered.note(ms(2_000), None, true, ms(2_001));
+        let mut later = record(&[(600, 601, error, false), (1_100, 1_101, error, true)]);
+        later.note(ms(1_400), error, false, ms(1_401));
+        assert!(!later.fails_alone(&recovered));
         // It still fails long after the other one has recovered.
-        later.note(ms(2_400), false, false, ms(2_401));
-        assert!(later.fails_alone(&recovered, ms(9_000)));
+        later.note(ms(2_400), error, false, ms(2_401));
+        assert!(later.fails_alone(&recovered));
     }
 }

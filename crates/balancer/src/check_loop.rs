@@ -50,8 +50,14 @@ pub(crate) async fn run_checks(
                     // A failed cross-check only exonerates the other backend. This one's regular check follows.
                     Err(_) if was_cross_check => continue,
                     Err(mut unready) => {
-                        let works = backend.bytes_sent() != bytes || shared.another_drains(&backend);
-                        if unready.kind == Failure::Silent && works {
+                        let has_served = backend.bytes_sent() != bytes;
+                        let inherits = backend.is_healthy() && shared.another_drains(&backend);
+                        let is_busy = match unready.kind {
+                            Failure::Silent => has_served || inherits,
+                            Failure::Unreachable => has_served,
+                            _ => false,
+                        };
+                        if is_busy {
                             unready.kind = Failure::Busy;
                         }
                         Err(unready)

@@ -14,6 +14,8 @@ pub struct BalancerConfig {
     pub health: HealthConfig,
     /// The backends; each address once.
     pub backends: Vec<BackendConfig>,
+    /// The backends that are known to make progress. Failed checks cost them their connections only if they are gone.
+    pub spared: Vec<SocketAddr>,
     pub limits: Limits,
     /// Sends a PROXY protocol v2 header first on every backend connection. The backends must support it.
     pub proxy_protocol: bool,
@@ -22,6 +24,8 @@ pub struct BalancerConfig {
     /// The backends are a Service's node ports, and are checked in this way. Their protocol is unknown, and the server may speak first,
     /// so nothing is replayed and no client counts as half-open. A removed backend keeps its connections.
     pub nodes: Option<NodeCheck>,
+    /// With `nodes`: the connections to a silent node are never reset.
+    pub keep_connections: bool,
     /// Clients outside these networks are reset. Empty allows all clients.
     pub allowed: Vec<Network>,
 }

@@ -36,7 +36,8 @@ mod task;
 mod tls;
 mod worker;
 
-pub use backend::BackendStatus;
+pub use backend::{BackendStatus, LastReset};
+pub use check_history::{CheckHistory, Failure, Peer, Reset};
 pub use balancer::{Balancer, BalancerStatus, Suspension};
 pub use clients::{ClientSet, Clients, Flow};
 pub use config::{

@@ -15,6 +15,7 @@ macro_rules! sections {
 
 mod addons;
 mod agent;
+mod automation_pause;
 mod changes;
 mod client;
 mod fencing;
@@ -37,6 +38,7 @@ mod vip_services;
 
 pub use addons::*;
 pub use agent::*;
+pub use automation_pause::*;
 pub use changes::*;
 pub use client::*;
 pub use fencing::*;
@@ -85,6 +87,7 @@ pub fn sections() -> impl Iterator<Item = &'static Section> {
         maintenance::SECTIONS,
         agent::SECTIONS,
         status::SECTIONS,
+        automation_pause::SECTIONS,
         node_status::SECTIONS,
         lost_nodes::SECTIONS,
         fencing::SECTIONS,

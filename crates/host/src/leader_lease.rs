@@ -1,4 +1,4 @@
-//! Reads and clears the Lease of kube-controller-manager or kube-scheduler through the Kubernetes API, with the component's own
+//! Reads, renews and clears the Lease of kube-controller-manager or kube-scheduler through the Kubernetes API, with the component's own
 //! certificate. The caller decides whether clearing is safe. A Lease that changed since it was read is never overwritten. Uses
 //! protobuf, as the components do, because some API servers reject a Lease in JSON.
 
@@ -114,6 +114,17 @@ impl LeaseClient {
             StatusCode::OK => Ok(Cleared::Done),
             StatusCode::CONFLICT => Ok(Cleared::Conflict),
             status => Err(self.failed("clearing", status.to_string())),
+        }
+    }
+
+    /// Renews the Lease for its holder, which always changes its resource version. Returns false if it changed since it was read.
+    pub async fn renew(&mut self, read: &ReadLease, wall_s: u64) -> Result<bool, HostError> {
+        let body = wire::renewed(&read.raw, wall_s).ok_or_else(|| self.failed("renewing", "it has no renewal time".to_owned()))?;
+        let (status, _) = self.call("renewing", Method::PUT, "", body.into()).await?;
+        match status {
+            StatusCode::OK => Ok(true),
+            StatusCode::CONFLICT => Ok(false),
+            status => Err(self.failed("renewing", status.to_string())),
         }
     }
 

@@ -5,6 +5,7 @@
 //! running when the agent exits, and the next agent adopts them.
 
 pub mod access;
+pub mod activity;
 pub mod bundle;
 pub mod disk_probe;
 pub mod error;

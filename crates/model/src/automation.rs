@@ -5,11 +5,15 @@
 //! ```
 
 mod gate;
+mod overview;
+mod pause;
 mod table;
 
 use crate::spec::{ImpairedHosts, LostNodes, ValidSpec};
 
 pub use gate::{Gate, HeldBack, Permit, Refusal};
+pub use overview::{ActionState, HostState, Overview};
+pub use pause::{PAUSE_MAX_MS, Pause};
 pub use table::Action;
 
 /// What an action costs, and so what evidence it needs.

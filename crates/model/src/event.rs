@@ -20,7 +20,7 @@ pub const PROBLEM: &str = "problem";
 pub const RESOLVED: &str = "resolved";
 /// An operation of the journal has begun or ended.
 pub const OPERATION: &str = "operation";
-/// The spec has changed, or an operator has moved the VIP or the leadership.
+/// The spec has changed, or an operator has moved a role, or a pause of the automation has begun or ended.
 pub const CHANGE: &str = "change";
 /// A backup target lacks changes that etcd no longer has.
 pub const BACKUP_GAP: &str = "backup-gap";

@@ -10,6 +10,9 @@ use crate::restart::RestartId;
 /// The local state that a host's plan is computed from. Times are milliseconds of CLOCK_BOOTTIME.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {
+    /// How khavip is to fence the controller manager and the scheduler.
+    #[serde(skip)]
+    pub fence_orders: BTreeMap<ComponentName, crate::leader_lease::FenceOrder>,
     /// Files below khactl's directories, by path.
     pub files: BTreeMap<String, FileFact>,
     /// The certificates that this host has with their keys, by `khactl_pki::CertKind` name.
@@ -71,6 +74,12 @@ pub struct Facts {
     /// The hosts whose API server this host's balancer avoids, because they are impaired or behind a bad link.
     #[serde(default)]
     pub avoided: BTreeMap<u64, crate::health::Avoided>,
+    /// The hosts whose API server keeps its connections although it may fail the balancer's checks.
+    #[serde(default)]
+    pub spared: BTreeSet<u64>,
+    /// The operator has paused the automation.
+    #[serde(default)]
+    pub is_paused: bool,
     /// The running khavip has another version than khad, and another binary has been installed since it started.
     #[serde(default)]
     pub khavip_outdated: bool,
@@ -227,6 +236,12 @@ pub struct VipFact {
     /// Hosts of those backends that get no new connections.
     #[serde(default)]
     pub draining: Vec<String>,
+    /// Hosts of those backends that are unhealthy, but make progress.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub busy: Vec<String>,
+    /// When the balancer last reset a backend's connections, in milliseconds of CLOCK_MONOTONIC; 0: never.
+    #[serde(skip)]
+    pub reset_at_ms: u64,
     /// Real-time priority was granted.
     pub realtime: bool,
     /// Its memory is locked.
@@ -250,6 +265,9 @@ pub struct VipFact {
     /// When khavip last fenced a process, in milliseconds of CLOCK_BOOTTIME; 0: never since it was started.
     #[serde(default)]
     pub fenced_at_ms: u64,
+    /// The components that the fence has stopped, and may still resume.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopped_components: Vec<ComponentName>,
     /// When it last acquired the VIP, in milliseconds of CLOCK_BOOTTIME; 0: never since it was started.
     #[serde(default)]
     pub acquired_at_ms: u64,
@@ -263,7 +281,7 @@ pub struct VipProblem {
     pub text: String,
 }
 
-/// A process that is killed when its host loses contact with a majority.
+/// A process that is stopped or killed when its host loses contact with a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FencedComponent {
     pub name: ComponentName,

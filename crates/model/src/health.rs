@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::status::diagnosis::Diagnosis;
+
 /// One member's measurements. The members pass them on to each other, so that no single link or host is needed to see all of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,13 +35,30 @@ pub struct Observation {
     pub runs_api: bool,
     /// Its khavip could acquire the VIP.
     pub can_hold_vip: bool,
+    /// Its disk is too full for the Raft store.
+    pub is_full: bool,
     /// The Lease holder identities of controllers that it has stopped because it is impaired, and whose exit it has seen.
     pub stopped_holders: BTreeSet<String>,
     /// The hosts whose etcd data a comparison or an alarm has put in doubt.
     pub suspect_data: BTreeSet<u64>,
+    #[serde(skip_serializing_if = "Diagnosis::is_empty")]
+    pub diagnosis: Diagnosis,
     /// `None`: it has no results, or an older agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<crate::nodes::NodeProbes>,
+}
+
+impl Observation {
+    pub fn is_stalled(&self) -> bool {
+        self.demand.is_some_and(|demand| demand.is_stalled)
+    }
+}
+
+/// The work that a process has done since its start.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Activity {
+    pub cpu_ms: u64,
+    pub bytes: u64,
 }
 
 /// The work that an API server has done in the last few seconds, according to the kernel.

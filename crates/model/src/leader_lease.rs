@@ -11,6 +11,17 @@ pub const ELECTING: [ComponentName; 2] = [
     ComponentName::KubeScheduler,
 ];
 
+/// How khavip is to fence a process. The default kills it when its host loses contact with a majority.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct FenceOrder {
+    /// No other host relies on this process being fenced.
+    pub standby: bool,
+    /// Until this long after the last contact, the process is only stopped.
+    pub kill_after_ms: u32,
+    /// The contact time that khavip had shown before khad renewed the Lease of the stopped process; 0 if there is none.
+    pub renewed_after_ns: u64,
+}
+
 /// The content of a Lease when it was read. Its timestamps come from other hosts' wall clocks, so they are compared only for equality,
 /// never with a clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

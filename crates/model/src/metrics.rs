@@ -93,6 +93,8 @@ metrics! {
     OPERATIONS_RUNNING "operations_running" ["kind"] "Running operations of the cluster, including paused ones."
     OPERATIONS_PAUSED "operations_paused" [] "Paused operations of the cluster."
     OPERATION_START "operation_start_timestamp_seconds" ["kind"] "When the oldest running operation of that kind began."
+    AUTOMATION_PAUSED "automation_paused" [] "1 while the automation is paused on this host."
+    AUTOMATION_ACTIONS "automation_actions_total" ["action"] "Automatic actions whose events this host has recorded since khad started."
     BACKUP_ENABLED "backup_enabled" [] "1 if the spec has scheduled backups."
     BACKUP_CONTINUOUS "backup_continuous" [] "1 if changes are backed up continuously."
     BACKUP_LAST "backup_last_success_timestamp_seconds" [] "When the newest full backup of the cluster was taken."

@@ -197,6 +197,8 @@ pub struct VipConfig {
     pub limits: Limits,
     /// Processes of this host that must not outlive its contact with a majority.
     pub fenced: Vec<FencedComponent>,
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub fence_orders: std::collections::BTreeMap<ComponentName, khactl_model::leader_lease::FenceOrder>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_acquire: Option<khactl_model::spec::OnAcquire>,
     /// [`khactl_model::state::Keys::revision`]: the executor adds the lease's keys, so a change has to show here.
@@ -229,6 +231,9 @@ pub struct Backend {
     /// It is draining because of a fault, and loses its connections too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub evicted: bool,
+    /// Failed checks cost it its connections only if it is gone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spared: bool,
 }
 
 /// The balancer's limits on client connections.

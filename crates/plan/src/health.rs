@@ -6,6 +6,8 @@
 //!             (exchanged)      (right now)  (over time)
 //! ```
 
+mod backends;
+mod demand;
 mod fault;
 mod findings;
 mod marks;
@@ -19,14 +21,16 @@ use khactl_model::state::{ClusterState, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use backends::{Backends, BackendsCx, Treatment};
+pub use demand::Meter;
 pub use fault::{Cause, ClientFault, LinkFault, Overload, Port, Slowness, Traffic};
 pub use marks::Mark;
 pub use report::describe;
-pub use roles::Handover;
+pub use roles::{Handover, MovableRole, Need, Succession, successor};
 pub use samples::Samples;
 
 use findings::Seen;
-use marks::Marks;
+use marks::{Finding, Marks};
 
 /// The feature level from which roles move automatically.
 pub const MOVES_LEVEL: u32 = 3;
@@ -41,7 +45,7 @@ pub type Observations = BTreeMap<u64, (Arc<Observation>, u64)>;
 pub struct Health {
     /// Roles and traffic move. Otherwise khactl only reports.
     pub acts: bool,
-    /// The operator has paused the automation. The assessment goes on, and the gate refuses its actions.
+    /// The operator has paused the automation. The assessment continues, and the gate refuses its actions.
     pub is_paused: bool,
     /// The hosts whose API server is slow because of its clients. That is no fault of the host.
     pub overloaded: BTreeMap<u64, Mark<Overload>>,
@@ -70,6 +74,7 @@ pub struct Assessor {
     /// Since when each host has been heard from without a break.
     present_since_ms: BTreeMap<u64, u64>,
     hosts: Marks<u64, Cause>,
+    overloaded: Marks<u64, Overload>,
     links: Marks<(u64, u64), LinkFault>,
     /// A link's second fault is confirmed, and recovers, independently of the first.
     second_faults: Marks<(u64, u64), LinkFault>,
@@ -90,13 +95,15 @@ impl Assessor {
         observations
             .retain(|id, (_, age_ms)| *age_ms <= FRESH_MS && state.host_by_id(*id).is_some());
         self.present_since_ms
-            .retain(|id, _| observations.contains_key(id));
+            .retain(|id, _| findings::is_present(&observations, *id));
         let mut seen = Vec::new();
         for (id, (observation, age_ms)) in &observations {
             let since_ms = *self.present_since_ms.entry(*id).or_insert(now_ms);
             seen.push(Seen {
                 observation,
                 age_ms: *age_ms,
+is_loaded: demand::is_loaded(&observations, observation),
+has_own_load: observation.busy || demand::loads_host(&observations, observation),
                 present_ms: now_ms.saturating_sub(since_ms),
                 is_witness: state
                     .host_by_id(*id)
@@ -104,10 +111,13 @@ impl Assessor {
             });
         }
         let (links, second_faults) = findings::links(&seen, spec);
+        let mut hosts = findings::hosts(&seen, &links);
         let mut health = Health {
+is_paused: false,
+overloaded: self.find_overloads(&observations, &mut hosts, now_ms),
             acts: state.feature_level >= MOVES_LEVEL
                 && spec.failover.impaired_hosts == ImpairedHosts::Avoid,
-            hosts: self.hosts.update(findings::hosts(&seen, &links), now_ms),
+            hosts: self.hosts.update(hosts, now_ms),
             clients: self
                 .clients
                 .update(findings::clients(&seen, &links), now_ms),
@@ -126,6 +136,7 @@ impl Assessor {
         }
         let is_member = |id: &u64| state.host_by_id(*id).is_some();
         health.hosts.retain(|id, _| is_member(id));
+        health.overloaded.retain(|id, _| is_member(id));
         health.clients.retain(|id, _| is_member(id));
         health
             .links
@@ -135,6 +146,27 @@ impl Assessor {
         self.slow = health.choose_slow(state, &self.slow);
         health.slow.clone_from(&self.slow);
         health
+    }
+
+    /// Also takes those slow API servers out of `faults` that have just been overloaded, or have got the clients of another slow one.
+    fn find_overloads(&mut self, observations: &Observations, faults: &mut BTreeMap<u64, Finding<Cause>>, now_ms: u64) -> BTreeMap<u64, Mark<Overload>> {
+        let is_server = |cause: &Cause| matches!(cause, Cause::ApiServer(_));
+        let (marks, before) = (self.hosts.marks(now_ms), self.overloaded.marks(now_ms));
+        let has_slow_server = marks.values().any(|mark| is_server(&mark.fault));
+        let mut found = BTreeMap::new();
+        for (id, (host, _)) in observations {
+            let follows = before.contains_key(id) || (has_slow_server && !marks.contains_key(id));
+            let overload = match faults.get(id) {
+                None => demand::overload(observations, host),
+                Some(fault) if is_server(&fault.fault) => demand::figures(host).filter(|_| follows && !fault.is_excused),
+                Some(fault) => demand::overload(observations, host).filter(|_| fault.is_excused && !marks.contains_key(id)),
+            };
+            if let Some(overload) = overload {
+                faults.remove(id);
+                found.insert(*id, findings::gradual(overload, false));
+            }
+        }
+        self.overloaded.update(found, now_ms)
     }
 
     /// If too many hosts look bad, those whose fault has ended are let go. If that is not enough, the measurement is in doubt, and

@@ -26,6 +26,7 @@ mod version;
 
 pub use cluster::cx::{ClusterCx, REPORT_FRESH_MS, RaftFacts};
 pub use cluster::membership::{LEASE_S_MS, Verdict, check_removal, fence_majority};
+pub use cluster::step::Intent;
 pub use digest::{digest, sha256_hex, vip_config_digest};
 pub use failover::lease_profile::{Delay, LEASE_PEER_TIMEOUT_MS, majority_round_trip};
 pub use failover::placement::{FitnessHistory, Move, PlacementCx, place};
@@ -40,7 +41,7 @@ pub use host::pki::{CertificateFiles, Watched, is_superseded, renewal_s, watched
 pub use host::plan::{HostPlan, plan_host};
 pub use host::probing::{ProbeKind, Probing};
 pub use host::registry::components;
-pub use leader::plan_cluster;
+pub use leader::{plan_cluster, plan_cluster_gated};
 pub use spec::change::{
     ChangeRefusal, SpecChange, allow_node_changes, changes_arguments, encryption_differs,
     refuse_two_leaders, refuse_weights_of_unknown_hosts, restarted_components, spec_changes,

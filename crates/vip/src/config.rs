@@ -11,7 +11,7 @@ use khactl_proto::v1;
 
 use crate::address::{Selector, Vip};
 use crate::error::VipError;
-use crate::fence::{FENCED_MAX, ProcessId};
+use crate::fence::{FENCED_MAX, Order, ProcessId};
 use crate::lease::{Member, PushedConfig};
 use crate::on_acquire::Hook;
 
@@ -54,6 +54,7 @@ pub struct WantedLease {
     pub names: BTreeMap<u64, String>,
     /// The processes to kill on quorum loss, with their component names.
     pub fenced: BTreeMap<ProcessId, String>,
+    pub fence_orders: BTreeMap<ProcessId, Order>,
 }
 
 impl WantedLease {
@@ -161,7 +162,18 @@ fn lease(pushed: &v1::VipFeedRequest) -> Result<WantedLease, VipError> {
         },
         names,
         fenced: fenced(&pushed.fenced)?,
+        fence_orders: pushed.fenced.iter().map(fence_order).collect(),
     })
+}
+
+fn fence_order(process: &v1::VipFenced) -> (ProcessId, Order) {
+    let id = ProcessId { pid: process.pid, start_ticks: process.start_ticks };
+    let order = Order {
+        standby: process.standby,
+        kill_after: u64::from(process.kill_after_ms) * 1_000_000,
+        renewed_after: process.renewed_after_ns,
+    };
+    (id, order)
 }
 
 fn fenced(processes: &[v1::VipFenced]) -> Result<BTreeMap<ProcessId, String>, VipError> {
@@ -318,14 +330,14 @@ mod tests {
                         address: "10.77.0.11:6443".to_owned(),
                         weight: 0,
                         draining: true,
-                        evicted: false,
+                        evicted: false, spared: false,
                     },
                     v1::VipBackend {
                         host: "cp2".to_owned(),
                         address: "10.77.0.12:6443".to_owned(),
                         weight: 100,
                         draining: false,
-                        evicted: false,
+                        evicted: false, spared: false,
                     },
                 ],
                 proxy_protocol: true,
@@ -340,7 +352,8 @@ mod tests {
                 component: "kube-scheduler".to_owned(),
                 pid: 4711,
                 start_ticks: 99,
-            }],
+..v1::VipFenced::default()
+}],
         }
     }
 

@@ -50,7 +50,7 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// How long another host must have had a backend before a holder without one is unfit. The balancers share their backends, so a
 /// shorter difference only means that their checks run at different moments.
-const BACKEND_PATIENCE: Duration = Duration::from_secs(5);
+const BACKEND_GRACE: Duration = Duration::from_secs(5);
 
 const NS_PER_MS: u64 = 1_000_000;
 
@@ -505,7 +505,7 @@ impl Control {
             tracing::warn!(
                 silent_ms = fence.fired_after / NS_PER_MS,
                 "self-fencing: no majority of the lease members answered, so this host's \
-                 controller-manager and scheduler were killed"
+                 leading controller manager or scheduler was killed"
             );
         }
         state.fired = fence.fired;
@@ -554,7 +554,7 @@ impl Control {
         let alone_for = state.alone_without_backend.update(is_alone, boottime());
         // A move resets the Services' clients too, so the holder stays fit unless another host does better.
         let has_clients = state.held || state.clients_kept_until.is_some();
-        let has_backend = serves || (has_clients && alone_for < BACKEND_PATIENCE);
+        let has_backend = serves || (has_clients && alone_for < BACKEND_GRACE);
         let has_uplink = !instance.gate().has_lost_uplinks();
         let fitness = match (unfit.is_empty(), has_backend && has_uplink) {
             (true, true) => Fitness::Able,

@@ -122,7 +122,7 @@ fn long_a_witness_leads_etcd_while_only_it_reaches_both_rooms() {
 }
 
 #[test]
-fn long_the_roles_leave_a_host_with_a_bad_disk_a_slow_cpu_or_a_slow_api_server() {
+fn long_the_roles_leave_a_host_with_a_bad_disk_or_cpu_and_the_clients_a_slow_api_server() {
     let options = LabOptions {
         disks: true,
         binaries_dir: Some(binaries_dir()),
@@ -132,7 +132,15 @@ fn long_the_roles_leave_a_host_with_a_bad_disk_a_slow_cpu_or_a_slow_api_server()
     routes_around(&scene, Fault::SlowDisk, "cp1", "disk");
     routes_around(&scene, Fault::StuckDisk, "cp2", "disk");
     routes_around(&scene, Fault::SlowCpu, "cp3", "cpu");
-    routes_around(&scene, Fault::SlowApiServer, "cp1", "api-server");
+    scene.gather_roles("cp1");
+    let (roles, clients) = (scene.roles("cp2"), Availability::start(&scene.cluster));
+    scene.impair(Fault::SlowApiServer, "cp1");
+    scene.await_impaired("cp1", "api-server");
+    clients.await_unimpeded();
+    clients.assert("a slow API server", MayFail::AT_FAILOVER);
+    scene.heal();
+    scene.await_recovered();
+    assert_eq!(scene.roles("cp2"), roles, "a slow API server affects no role");
     scene.nothing_moves("all disks are equally slow", || {
         scene.impair_all(Fault::SlowDisk);
         observe(SLOW);

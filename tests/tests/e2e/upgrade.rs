@@ -477,13 +477,13 @@ fn assert_mixed(cluster: &Cluster) {
     );
 }
 
-/// Without the advisories about the end of life, missing backups and secure settings, which hold throughout.
+/// Without the advisories about the end of life, missing backups and secure settings, which hold throughout, or about the machine's load.
 fn codes(status: &ClusterStatus) -> Vec<&str> {
     status
         .advisories
         .iter()
         .map(|found| found.code.as_str())
-        .filter(|code| !["KHA1173", "KHA3255", "KHA3305"].contains(code))
+        .filter(|code| !["KHA1173", "KHA3255", "KHA3305", "KHA4751", "KHA4752"].contains(code))
         .collect()
 }
 

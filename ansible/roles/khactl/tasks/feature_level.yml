@@ -8,7 +8,9 @@
       printf '%s\n' "$status" | grep -Eq '^  "feature_level": [{{ khactl_unsupported_level }}-9]' &&
         ! printf '%s\n' "$status" | grep -Fq '"version": "{{ khactl_version }}"'
   vars:
-    khactl_unsupported_level: "{{ 1 if khactl_version is version('0.2.0', '<') else 2 if khactl_version is version('0.3.0', '<') else 3 }}"
+    khactl_unsupported_level: >-
+      {{ 1 if khactl_version is version('0.2.0', '<') else 2 if khactl_version is version('0.3.0', '<')
+         else 3 if khactl_version is version('0.4.0', '<') else 4 }}
   delegate_to: "{{ item }}"
   loop: "{{ groups['khactl_hosts'] }}"
   register: khactl_raised
@@ -16,7 +18,7 @@
   failed_when: false
   check_mode: false
   ignore_unreachable: true
-  when: khactl_version is version('0.4.0', '<')
+  when: khactl_version is version('0.5.0', '<')
 
 - name: Refuse a downgrade below the cluster's feature level
   ansible.builtin.assert:

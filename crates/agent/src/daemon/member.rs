@@ -335,6 +335,7 @@ fn start_loops_when_caught_up(
 }
 
 fn start_loops(agent: &Arc<Agent>, member: &Arc<Member>, live: Arc<LiveCertificate>) {
+    crate::reconcile::pause::spawn(agent, member);
     takeover::spawn(agent, member);
     host_loop::spawn(agent, member);
     etcd_loop::spawn(agent, member);
@@ -459,7 +460,7 @@ fn watch_consensus(agent: &Arc<Agent>, cluster: &Arc<Cluster>) {
 /// Shuts down gracefully: transfers leadership, stops the services, then closes the store. The components and the VIP are unaffected.
 pub(super) async fn stop(agent: &Agent) {
     if let Some(member) = agent.member() {
-        hand_leadership_over(&member.cluster).await;
+        hand_leadership_over(&member).await;
     }
     agent.tasks.stop(STOP_TIMEOUT).await;
     if let Some(member) = agent.member()

@@ -48,6 +48,15 @@ pub(crate) async fn api(member: &Member) -> Result<Api, AgentError> {
 /// # Errors
 /// As [`api`].
 pub(crate) async fn api_at(cluster: &Cluster, address: SocketAddr) -> Result<Api, AgentError> {
+    api_with_timeout(cluster, address, None).await
+}
+
+/// Like [`api_at`], with another timeout for connecting.
+pub(crate) async fn api_with_timeout(
+    cluster: &Cluster,
+    address: SocketAddr,
+    timeout: Option<std::time::Duration>,
+) -> Result<Api, AgentError> {
     let client = Client {
         user: &format!("khactl:host:{}", cluster.record.host_name),
         group: Some(MASTERS),
@@ -55,6 +64,6 @@ pub(crate) async fn api_at(cluster: &Cluster, address: SocketAddr) -> Result<Api
     };
     let issued = kubeconfig::issue(cluster, &format!("https://{address}"), &client);
     let (yaml, _) = issued.map_err(|error| error.with_context(CONTEXT))?;
-    let api = Api::from_kubeconfig(&yaml).await;
+    let api = Api::with_connect_timeout(&yaml, timeout).await;
     api.map_err(|error| AgentError::new(codes::PKI_ERROR, CONTEXT, error, "report this as a bug"))
 }

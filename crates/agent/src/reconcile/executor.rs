@@ -4,6 +4,7 @@ use khactl_host::bundle::{Bundle, DigestCache};
 use khactl_host::files::{self, Attributes, Owner};
 use khactl_host::process::Processes;
 use khactl_host::users;
+use khactl_model::automation::{Action, Permit};
 use khactl_model::component::ComponentName;
 use khactl_model::status::Problem;
 use khactl_pki::{CertFacts, CertKey};
@@ -17,6 +18,7 @@ use crate::error::{AgentError, host_error, problem};
 use crate::pki::{issue, renewal};
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
+use crate::state::member::Member;
 use crate::state::stored_pair::staging_path;
 use crate::time;
 
@@ -24,11 +26,29 @@ use crate::time;
 pub(crate) struct EffectExecutor {
     agent: Arc<Agent>,
     cluster: Arc<Cluster>,
+    member: Arc<Member>,
 }
 
 impl EffectExecutor {
-    pub(crate) fn new(agent: Arc<Agent>, cluster: Arc<Cluster>) -> Self {
-        Self { agent, cluster }
+    pub(crate) fn new(agent: Arc<Agent>, member: Arc<Member>) -> Self {
+        Self { agent, cluster: Arc::clone(&member.cluster), member }
+    }
+
+    /// False for an effect that the gate holds back, so that its loop does not keep hurrying.
+    pub(crate) fn admits(&self, effect: &Effect) -> bool {
+        !matches!(effect, Effect::StopHung { name, why, .. } if self.permit_restart(*name, why).is_none())
+    }
+
+    fn permit_restart(&self, name: ComponentName, why: &str) -> Option<Permit> {
+        self.member.permit(Action::RestartHung, &name.to_string(), why)
+    }
+
+    async fn stop_hung(&self, permit: Permit, name: ComponentName, pid: u32, grace_ms: u64) -> Result<(), AgentError> {
+        let stop = self.agent.processes.stop_hung(name, pid, Duration::from_millis(grace_ms), permit.evidence());
+        stop.await.map_err(|error| host_error("kill a hung component", &error))?;
+        let message = format!("khad stopped {name}, which was unresponsive");
+        self.member.acted(permit, &self.cluster.record.host_name, message);
+        Ok(())
     }
 
     /// # Errors
@@ -76,12 +96,10 @@ impl EffectExecutor {
                 pid,
                 grace_ms,
                 why,
-            } => self
-                .agent
-                .processes
-                .stop_hung(name, pid, Duration::from_millis(grace_ms), &why)
-                .await
-                .map_err(|error| host_error("kill a hung component", &error)),
+            } => match self.permit_restart(name, &why) {
+                Some(permit) => self.stop_hung(permit, name, pid, grace_ms).await,
+                None => Ok(()),
+            },
             Effect::SwitchEtcdData { generation } => {
                 etcd_data::replace(&self.cluster, generation).await
             }

@@ -1,6 +1,7 @@
 //! Measures this host, its links and the nodes, and assesses the observations of all members (`khactl_plan::health`). Nothing here waits for the
 //! leader or for the disk.
 
+mod diagnosis;
 mod disk;
 mod gateway;
 mod links;
@@ -9,7 +10,9 @@ mod nodes;
 mod observer;
 pub(crate) mod step_down;
 
-use khactl_plan::health::{Assessor, Health, Samples};
+use khactl_plan::health::{Assessor, Backends, BackendsCx, Health, Samples};
+use khactl_model::health::Observation;
+use khactl_model::state::ClusterState;
 use khactl_sys::clock::monotonic;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +37,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
             () = assess(&agent, &member) => {}
             () = links::run(&member) => {}
             () = Box::pin(nodes::run(&member)) => {}
+            () = Box::pin(diagnosis::run(&agent, &member)) => {}
             () = gateway::run(&member) => {}
             () = moves::run(&agent, &member) => {}
             () = stopping => {}
@@ -52,12 +56,18 @@ fn hurry(member: &Member) {
 async fn assess(agent: &Agent, member: &Member) {
     let (mut assessor, mut observer) = (Assessor::default(), observer::Observer::default());
     let (mut current, mut cpu) = (CurrentSpec::default(), Samples::default());
+    let (mut backends, mut silent) = (Backends::default(), member.views.silent_hosts.subscribe());
     loop {
         let hurried = is_hurried(member) || member.health.current().is_pending;
         let due = time::next_tick_at(if hurried { HURRIED } else { INTERVAL });
         let has_news = tokio::select! {
             () = time::pause(due.saturating_sub(monotonic())) => false,
             () = member.health.reassess.notified() => true,
+            Ok(()) = silent.changed() => {
+                steer(member, &mut backends, &member.health.current(), &member.cluster.state());
+                time::pause(due.saturating_sub(monotonic())).await;
+                false
+            }
         };
         let now_ms = time::boot_ms();
         if !has_news {
@@ -73,18 +83,20 @@ async fn assess(agent: &Agent, member: &Member) {
         };
         let mut own = observer.observe(agent, member, &state, &spec, now_ms);
         own.cpu = Some(cpu.timing(now_ms));
-        let health = Arc::new(assessor.assess(&state, &spec, member.health.observe(own), now_ms));
+        let (own_id, is_stalled) = (own.host_id, own.is_stalled());
+        let health = Arc::new(Health {
+            is_paused: member.paused_until_ms().is_some(),
+            ..assessor.assess(&state, &spec, member.health.observe(own), now_ms)
+        });
         let before = member.health.assessment.send_replace(Arc::clone(&health));
-        if has_news {
+        if has_news || is_stalled != before.observation(own_id).is_some_and(Observation::is_stalled) {
             member.health.news.send_replace(());
         }
-        let own_id = member.cluster.record.host_id;
+        steer(member, &mut backends, &health, &state);
         let changed = faults(&before) != faults(&health);
         if changed {
-            tracing::info!(hosts = ?health.hosts, impaired = ?health.impaired, links = ?health.links, clients = ?health.clients,
+            tracing::info!(hosts = ?health.hosts, impaired = ?health.impaired, links = ?health.links, clients = ?health.clients, overloaded = ?health.overloaded,
                 "the assessment of hosts and links has changed");
-        }
-        if changed || before.avoided(&state, own_id) != health.avoided(&state, own_id) {
             hurry(member);
             member.wakeups.vip.notify_one();
         }
@@ -95,6 +107,25 @@ async fn assess(agent: &Agent, member: &Member) {
             member.wakeups.vip.notify_one();
             member.wakeups.etcd.notify_one();
         }
+    }
+}
+
+/// Decides how the balancer treats each API server, and has any change pushed to khavip.
+fn steer(member: &Member, backends: &mut Backends, health: &Health, state: &ClusterState) {
+    let silent = member.views.silent_hosts.borrow().clone();
+    let cx = BackendsCx { health, state, own_id: member.cluster.record.host_id, silent: &silent, now_ms: time::boot_ms() };
+    let treatment = backends.decide(&cx, |action, host, why| {
+        let permit = member.permit(action, host, why);
+        let evidence = permit.as_ref().map(|permit| ((action, host.to_owned()), permit.evidence().to_owned()));
+        member.health.measurements().reset_evidence.extend(evidence);
+        permit.is_some()
+    });
+    let before = member.health.backends.send_replace(treatment.clone());
+    if before.avoided != treatment.avoided {
+        hurry(member);
+    }
+    if before != treatment {
+        member.wakeups.vip.notify_one();
     }
 }
 

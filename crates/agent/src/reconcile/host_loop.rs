@@ -58,7 +58,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
         member: Arc::clone(member),
         executor: Arc::new(EffectExecutor::new(
             Arc::clone(agent),
-            Arc::clone(&member.cluster),
+            Arc::clone(member),
         )),
         observer: Observer::default(),
         prober: Prober::spawn(&agent.tasks, &member.health),
@@ -127,7 +127,7 @@ impl HostLoop {
         };
         let effects = view.plan.effects.iter();
         let effects: Vec<Effect> = effects
-            .filter(|effect| !effect.is_khavips())
+            .filter(|effect| !effect.is_khavips() && self.executor.admits(effect))
             .cloned()
             .collect();
         let had_effects = !effects.is_empty();
@@ -199,10 +199,11 @@ impl HostLoop {
             etcd: self.member.views.etcd.borrow().clone(),
             sealing: &sealing,
         };
-        let facts = self
+        let mut facts = self
             .observer
             .observe(&self.agent, &self.prober, &inputs)
             .await;
+        facts.is_paused = self.member.paused_until_ms().is_some();
         let processes = &self.agent.processes;
         for (name, process) in &facts.processes {
             if facts.probes.get(name).is_some_and(|probe| probe.ready) {

@@ -123,6 +123,9 @@ impl Observer {
             health_ca: inputs.vip.health_ca.clone(),
             // Only khavip's configuration depends on these.
             confirmed: false,
+spared: BTreeSet::new(),
+is_paused: false,
+            fence_orders: BTreeMap::new(),
             unready: BTreeSet::new(),
             processes,
             last_lines: self

@@ -11,6 +11,8 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{ProbeFact, ProcessFact};
 use khactl_model::spec::{HealthScheme, ProbeAction, Probes, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Key};
+use khactl_host::activity;
+use khactl_plan::health::Samples;
 use khactl_plan::{ProbeKind, Probing};
 use khactl_sys::clock::monotonic;
 use std::collections::BTreeMap;
@@ -242,6 +244,10 @@ async fn probe_process(
     if served {
         probing.has_served();
     }
+    let is_timed = |kind| (target.component, kind) == (ComponentName::KubeApiserver, ProbeKind::Readiness);
+    if is_timed(ProbeKind::Readiness) && !served {
+        health.measurements().api = Samples::default();
+    }
     // The probes that are not in flight.
     let mut idle: BTreeMap<ProbeKind, PreparedProbe> = BTreeMap::new();
     let mut in_flight: FuturesUnordered<BoxFuture<'static, ProbeOutcome>> = FuturesUnordered::new();
@@ -260,10 +266,14 @@ async fn probe_process(
                 .remove(&kind)
                 .unwrap_or_else(|| build_probe(target, &spec.action).map(RepeatedProbe::new));
             let timeout = Duration::from_millis(u64::from(spec.timeout_ms));
+            let (pid, busy_ms) = (target.pid, probing.busy_timeout_ms(target.component, kind));
+            if is_timed(kind) {
+                health.measurements().api.begin(now_ms);
+            }
             in_flight.push(Box::pin(async move {
                 let began = monotonic();
                 let outcome = match &mut prepared {
-                    Ok(probe) => probe.run(timeout).await,
+                    Ok(probe) => run_patiently(probe, pid, timeout, busy_ms).await,
                     Err(reason) => Readiness::NotReady {
                         reason: reason.clone(),
                     },
@@ -279,7 +289,7 @@ async fn probe_process(
         tokio::select! {
             Some((kind, outcome, took, prepared)) = in_flight.next() => {
                 // A failed check drains the server anyway, and may be another host's fault.
-                if (target.component, kind) == (ComponentName::KubeApiserver, ProbeKind::Readiness) && outcome.is_ready() {
+                if is_timed(kind) && outcome.is_ready() {
                     health.measurements().api.succeed(took.as_micros(), time::boot_ms());
                 }
                 idle.insert(kind, prepared);
@@ -292,6 +302,30 @@ async fn probe_process(
             }
             () = time::pause(delay) => {}
         }
+    }
+}
+
+/// Extends the timeout, up to `busy_ms`, for as long as the process makes progress.
+async fn run_patiently(probe: &mut RepeatedProbe, pid: u32, timeout: Duration, busy_ms: Option<u32>) -> Readiness {
+    let Some(busy_ms) = busy_ms else {
+        return probe.run(timeout).await;
+    };
+    let stalls = async {
+        // Most probes have returned by then, and cost no reading.
+        time::pause(timeout / 4).await;
+        let mut before = activity::of(pid);
+        time::pause(timeout * 3 / 4).await;
+        while let Some(now) = activity::of(pid).filter(|now| Some(*now) != before) {
+            before = Some(now);
+            time::pause(timeout).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        outcome = probe.run(Duration::from_millis(busy_ms.into())) => outcome,
+        () = stalls => Readiness::NotReady {
+            reason: format!("it did not answer within {} ms, and made no progress", timeout.as_millis()),
+        },
     }
 }
 

@@ -12,7 +12,7 @@
 
 use khactl_errors::{chain, codes};
 use khactl_model::component::ComponentName;
-use khactl_model::facts::{Facts, ProcessFact, VipFact, VipMeasured};
+use khactl_model::facts::{Facts, Problem, ProcessFact, VipFact, VipMeasured};
 use khactl_model::state::{ClusterState, Key};
 use khactl_plan::effect::{Effect, VipConfig};
 use khactl_plan::{Cx, Paths, Silence, plan_khavip, vip_config, vip_config_digest};
@@ -92,7 +92,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, paths: Paths, jitt
     let vip = VipLoop {
         agent: Arc::clone(agent),
         member: Arc::clone(member),
-        executor: EffectExecutor::new(Arc::clone(agent), Arc::clone(&member.cluster)),
+        executor: EffectExecutor::new(Arc::clone(agent), Arc::clone(member)),
         client: VipClient::new(&agent.config.vip_socket()),
         paths: Arc::new(paths),
         spec: CurrentSpec::default(),
@@ -232,7 +232,9 @@ impl VipLoop {
         let khavip_outdated = running
             .zip(fact.as_ref())
             .is_some_and(|(process, fact)| is_outdated(process.pid, &fact.version));
+        let backends = self.member.health.backends.borrow().clone();
         let facts = Facts {
+            fence_orders: super::takeover::fence_orders(&self.member, &spec, &processes),
             processes,
             khavip_outdated,
             probes: hung
@@ -243,7 +245,9 @@ impl VipLoop {
             health_ca: self.health_ca.reload(&spec),
             confirmed,
             unready: self.member.unready.hosts(time::boot_ms()),
-            avoided: self.member.health.current().avoided(&state, host.id),
+            avoided: backends.avoided,
+spared: backends.spared,
+is_paused: self.member.paused_until_ms().is_some(),
             ..Facts::default()
         };
         let paths = Arc::clone(&self.paths);
@@ -271,31 +275,26 @@ impl VipLoop {
         if self.agent.processes.is_closed() {
             return SETTLED;
         }
-        let plan = plan_khavip(&cx);
-        let mut failures = Vec::new();
+        let mut plan = plan_khavip(&cx);
+        plan.effects.retain(|effect| self.executor.admits(effect));
         let had_effects = !plan.effects.is_empty();
-        for effect in plan.effects {
-            let outcome = match effect {
-                Effect::PushVipConfig(config) => self
-                    .push_config(&state, &config)
-                    .await
-                    .map_err(|error| problem(&host.name, &error)),
-                effect => self.executor.execute(effect).await,
-            };
-            if let Err(problem) = outcome {
-                tracing::warn!(code = problem.code, "{}", problem.text);
-                failures.push(problem);
-            }
-        }
+        let failures = self.execute(&state, plan.effects).await;
         let failed = !failures.is_empty();
         let armed = fact.as_ref().map_or(0, |fact| fact.fenced_components.len());
+        let standbys = config.fence_orders.values().filter(|order| order.standby).count();
         let arming = self
             .arming
-            .in_progress(armed < config.fenced.len(), time::boot_ms());
+            .in_progress(armed + standbys < config.fenced.len(), time::boot_ms());
         let settled = !arming && fact.as_ref().is_some_and(|fact| !fact.fed.is_empty());
         let current = fact
             .as_ref()
             .is_some_and(|fact| fact.fed == vip_config_digest(&config));
+        if current
+            && let Some(fact) = &fact
+            && self.member.identities.confirm(&config.fence_orders, &fact.fenced_components)
+        {
+            self.member.wakeups.host.notify_one();
+        }
         self.publish(VipView {
             keys_revision: if current { config.keys_revision } else { 0 },
             fact,
@@ -314,6 +313,22 @@ impl VipLoop {
             )),
             None => pause,
         }
+    }
+
+    /// Returns the failures.
+    async fn execute(&mut self, state: &ClusterState, effects: Vec<Effect>) -> Vec<Problem> {
+        let mut failures = Vec::new();
+        for effect in effects {
+            let outcome = match effect {
+                Effect::PushVipConfig(config) => self.push_config(state, &config).await.map_err(|error| problem(&self.member.cluster.record.host_name, &error)),
+                effect => self.executor.execute(effect).await,
+            };
+            if let Err(problem) = outcome {
+                tracing::warn!(code = problem.code, "{}", problem.text);
+                failures.push(problem);
+            }
+        }
+        failures
     }
 
     /// Adopts khavip's draining hosts once, so that a restarted khad keeps them out of service until it gets an update from the leader.

@@ -1,7 +1,7 @@
 //! What this host's probes have measured, the observations of all members, and their assessment.
 
 use khactl_model::health::{GatewayFact, Observation};
-use khactl_plan::health::{FRESH_MS, Health, Observations, Samples};
+use khactl_plan::health::{FRESH_MS, Health, Observations, Samples, Treatment};
 use khactl_plan::nodes::lost::Probes;
 use khactl_proto::v1;
 use std::collections::BTreeMap;
@@ -17,7 +17,9 @@ pub struct HealthView {
     measurements: Mutex<Measurements>,
     heard: Mutex<BTreeMap<u64, Heard>>,
     pub assessment: watch::Sender<Arc<Health>>,
-    /// Requests an observation and an assessment at once, because a member has lost or regained a node.
+    /// What follows from it for this host's balancer.
+    pub backends: watch::Sender<Treatment>,
+    /// Requests an observation and an assessment at once, because a member has lost or regained a node, or its API server has stalled.
     pub reassess: Notify,
     /// Changes after such an observation, which the peers then get at once.
     pub news: watch::Sender<()>,
@@ -32,10 +34,13 @@ pub struct Measurements {
     pub api: Samples,
     pub gateway: Option<GatewayFact>,
     pub nodes: Probes,
+    pub diagnosis: khactl_model::status::diagnosis::Diagnosis,
     /// The holder that has stopped accepting connections to the VIP, and since when.
     pub vip_failing: Option<(u64, u64)>,
     /// The last holder identity of each controller that was stopped because this host is impaired.
     pub stopped_holders: BTreeMap<khactl_model::component::ComponentName, String>,
+    /// The evidence of the last permit to reset the connections to each host's API server, for the event.
+    pub reset_evidence: BTreeMap<(khactl_model::automation::Action, String), String>,
     /// Until then a fault may be starting or ending, so probes and observations are more frequent.
     pub hurry_until_ms: u64,
 }
@@ -148,7 +153,7 @@ impl HealthView {
                 let known = heard
                     .get(&observed.host_id)
                     .map(|known| &*known.observation);
-                if !silent_nodes(known).eq(silent_nodes(Some(&observation))) {
+                if !silent_nodes(known).eq(silent_nodes(Some(&observation))) || (observation.is_stalled() && !known.is_some_and(Observation::is_stalled)) {
                     self.reassess.notify_one();
                 }
                 let entry = Heard {

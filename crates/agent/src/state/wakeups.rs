@@ -1,6 +1,6 @@
 //! Notifications that make a reconcile loop run before its next interval.
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 #[derive(Debug, Default)]
 pub struct Wakeups {
@@ -12,4 +12,15 @@ pub struct Wakeups {
     pub etcd: Notify,
     /// Wakes the leader loop.
     pub leader: Notify,
+    /// Changes when the automation is paused or resumed, and when a pause expires.
+    pub pause: watch::Sender<()>,
+}
+
+impl Wakeups {
+    pub fn pause_changed(&self) {
+        self.pause.send_replace(());
+        for wakeup in [&self.host, &self.vip, &self.leader] {
+            wakeup.notify_one();
+        }
+    }
 }

@@ -100,6 +100,7 @@ pub(crate) fn with_coverage(member: &Member) -> (ClusterStatus, Coverage) {
         .values()
         .flat_map(|(report, _)| report.advisories.clone());
     status.advisories.extend(advisories);
+    status.advisories.extend(member.pause_advisory());
     if state.runs_etcd() {
         let host = member
             .cluster

@@ -12,6 +12,9 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 fn select(mut events: Vec<Event>, request: &v1::EventsRequest) -> Vec<Event> {
     events.retain(|event| event.is_audit() == request.audit && event.at_ms >= request.since_ms);
+    // Two successive leaders may both have recorded a node's event.
+    let mut seen = std::collections::BTreeSet::new();
+    events.retain(|event| event.action.is_empty() || seen.insert(event.clone()));
     events.sort_by_key(|event| event.at_ms);
     if request.limit > 0 {
         events.drain(..events.len().saturating_sub(request.limit as usize));

@@ -134,6 +134,8 @@ impl VipClient {
             epoch: lease.epoch,
             fence: lease.fence,
             ready: lease.ready,
+busy: status.backends.iter().filter(|backend| backend.busy).map(|backend| backend.host.clone()).collect(),
+reset_at_ms: status.backends.iter().filter_map(|backend| Some(backend.last_reset.as_ref()?.at_monotonic_ms)).max().unwrap_or(0),
             draining: status
                 .backends
                 .iter()
@@ -171,6 +173,7 @@ impl VipClient {
                 replayed: lease.replayed,
             },
             acquired_at_ms: status.takeover.map_or(0, |last| last.at_boottime_ms),
+            stopped_components: status.fence.as_ref().map_or_else(Vec::new, stopped),
             fenced_at_ms: status
                 .fence
                 .as_ref()
@@ -229,6 +232,11 @@ impl VipClient {
         self.pushed = Some((digest.as_ref().to_vec(), vip_config_digest(config)));
         Ok(())
     }
+}
+
+fn stopped(fence: &v1::VipFence) -> Vec<ComponentName> {
+    let stopped = fence.processes.iter().filter(|status| status.stopped);
+    stopped.filter_map(|status| ComponentName::parse(&status.process.as_ref()?.component)).collect()
 }
 
 /// The processes for which khavip has armed the fence. Entries with an unknown component name are ignored.
@@ -326,7 +334,7 @@ pub(crate) fn request(
                     address: backend.address.to_string(),
                     weight: backend.weight.into(),
                     draining: backend.draining,
-                    evicted: backend.evicted,
+                    evicted: backend.evicted, spared: backend.spared,
                 })
                 .collect(),
             proxy_protocol: config.proxy_protocol,
@@ -340,10 +348,16 @@ pub(crate) fn request(
         fenced: config
             .fenced
             .iter()
-            .map(|process| v1::VipFenced {
-                component: process.name.to_string(),
-                pid: process.pid,
-                start_ticks: process.start_ticks,
+            .map(|process| {
+                let order = config.fence_orders.get(&process.name).copied().unwrap_or_default();
+                v1::VipFenced {
+                    component: process.name.to_string(),
+                    pid: process.pid,
+                    start_ticks: process.start_ticks,
+                    standby: order.standby,
+                    kill_after_ms: order.kill_after_ms,
+                    renewed_after_ns: order.renewed_after_ns,
+                }
             })
             .collect(),
     })

@@ -148,7 +148,7 @@ async fn a_stopping_backend_is_reset_after_its_grace_period() {
 }
 
 #[tokio::test]
-async fn a_backend_that_misses_its_checks_but_serves_is_reset_only_after_a_grace_period() {
+async fn a_backend_that_misses_its_checks_is_reset_only_once_it_serves_no_client() {
     let (servers, port, balancer, _owner) = three().await;
     let mut client = connect(port).await;
     while who(&mut client).await.expect("name") != "a" {
@@ -156,18 +156,18 @@ async fn a_backend_that_misses_its_checks_but_serves_is_reset_only_after_a_grace
     }
     servers[0].stalls.store(true, Ordering::SeqCst);
     let (began, mut healthy_at) = (monotonic(), monotonic());
-    loop {
-        let now = monotonic();
+    // Longer than the grace period.
+    while monotonic() < healthy_at + Duration::from_secs(4) {
         if balancer.status().backends[0].healthy {
-            healthy_at = now;
+            healthy_at = monotonic();
         }
-        if who(&mut client).await.is_err() {
-            break;
-        }
-        assert!(now < began + TIMEOUT, "the client is never reset");
+        who(&mut client).await.expect("it keeps its client");
+        assert!(monotonic() < began + TIMEOUT, "it stays healthy");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(monotonic() >= healthy_at + Duration::from_secs(3));
+    assert!(balancer.status().backends[0].busy);
+    let read = timeout(TIMEOUT, client.read(&mut [0])).await;
+    assert!(read.expect("the idle client is reset").is_err());
 }
 
 #[tokio::test]

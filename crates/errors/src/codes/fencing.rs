@@ -46,4 +46,10 @@ sections! {
             "Advisory: a StatefulSet cannot proceed, because no node accepts one of its Pods.",
             "`kubectl describe pod` shows the scheduler's reason.";
     }
+    "KHA473x: the limit of automatic fencing",
+    "See [Automatic fencing](recovering/node-fencing.md#automatic-fencing)." {
+        NODE_FENCE_AT_LIMIT = "KHA4730",
+            "A lost node is not fenced, because a tenth of the nodes, and at least one, were fenced automatically and have not returned.",
+            "Power on or remove a fenced node. If the lost node is certainly off, run `khactl node fence HOST --powered-off`.";
+    }
 }

@@ -337,4 +337,20 @@ sections! {
             "Advisory: a receiver does not accept [alerts](operating/monitoring.md#alerts-without-prometheus).",
             "Check the URL, `alerts.caFile` and the receiver. khad keeps retrying.";
     }
+
+    "KHA475x: overload and shared faults",
+    "See [Causes in the status](reference/monitoring-rules.md#causes-in-the-status)." {
+        API_OVERLOADED = "KHA4750",
+            "An API server is slow because its clients keep it busy. The message names its busiest users.",
+            "[Stop or limit the client](recovering/troubleshooting.md#an-overloaded-api-server). Do not restart the server.";
+        SHARED_FAULT = "KHA4751",
+            "All hosts have slow or stuck disks, or are short of CPU time. A mild case is an advisory.",
+            "Check the storage or the hypervisor that the hosts share.";
+        LINKS_INTERRUPTED = "KHA4752",
+            "Advisory: all links between the members were interrupted in the last five minutes.",
+            "Check the logs of the switches that the hosts share.";
+        RESOURCE_EXHAUSTED = "KHA4753",
+            "A member is running out of memory, file descriptors, PIDs or conntrack entries.",
+            "Find what uses the resource, or raise the limit that the message names.";
+    }
 }

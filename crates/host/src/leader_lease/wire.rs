@@ -1,4 +1,4 @@
-//! The Kubernetes protobuf encoding of a Lease. Decodes the few fields that are needed and replaces two of them. All other bytes,
+//! The Kubernetes protobuf encoding of a Lease. Decodes the few fields that are needed and replaces some of them. All other bytes,
 //! including unknown fields, are preserved.
 
 use khactl_model::leader_lease::LeaderLease;
@@ -15,6 +15,7 @@ const HOLDER: u64 = 1;
 const DURATION: u64 = 2;
 const RENEWED: u64 = 4;
 const STRATEGY: u64 = 6;
+const SECONDS: u64 = 1;
 
 /// A field's number, complete encoding and payload.
 #[derive(Debug, Clone, Copy)]
@@ -59,6 +60,20 @@ pub(super) fn cleared(body: &[u8]) -> Option<Vec<u8>> {
     let mut all = MAGIC.to_vec();
     all.extend(with_field(envelope, ENVELOPE_RAW, &object)?);
     Some(all)
+}
+
+/// Re-encodes the Lease as renewed at `wall_s`, but at least a second later than before: the API server ignores an update that changes
+/// nothing, and standbys compare whole seconds.
+pub(super) fn renewed(body: &[u8], wall_s: u64) -> Option<Vec<u8>> {
+    let envelope = body.strip_prefix(MAGIC)?;
+    let object = find(fields(envelope)?, ENVELOPE_RAW)?;
+    let spec = find(fields(object)?, SPEC)?;
+    let (before_s, _) = varint(find(fields(find(fields(spec)?, RENEWED)?)?, SECONDS)?)?;
+    let mut time = Vec::new();
+    push_varint(&mut time, SECONDS << 3);
+    push_varint(&mut time, wall_s.max(before_s.checked_add(1)?));
+    let object = with_field(object, SPEC, &with_field(spec, RENEWED, &time)?)?;
+    Some([MAGIC.to_vec(), with_field(envelope, ENVELOPE_RAW, &object)?].concat())
 }
 
 /// Returns the message with one field's value replaced.
@@ -180,6 +195,15 @@ mod tests {
         let duration = wanted.windows(2).position(|two| two == [0x10, 15]).unwrap();
         wanted[duration + 1] = 1;
         assert_eq!(after, wanted);
+    }
+
+    #[test]
+    fn a_renewal_advances_the_time_whatever_the_clock_says() {
+        let before = lease("cp1_4a", &[]);
+        for (wall_s, time) in [(0, "[08, 0a]"), (9, "[08, 0a]"), (32, "[08, 20]")] {
+            let wanted = LeaderLease { renewed: time.to_owned(), ..read(&before).unwrap() };
+            assert_eq!(read(&renewed(&before, wall_s).unwrap()), Some(wanted));
+        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! One file per command.
 
+mod automation;
 mod backends;
 mod backup;
 mod bundle;
@@ -106,6 +107,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Kubectl(args) => kubectl::run(cli, args),
         Command::Logs(args) => block_on(logs::run(&agent()?, args)),
         Command::Events(args) => block_on(events::run(&agent()?, args, output)),
+        Command::Automation { command } => block_on(automation::run(&agent()?, *command, output)),
         Command::Dashboard(args) => block_on(dashboard::run(agent()?, args, output)),
         Command::SupportBundle(args) => block_on(support_bundle::run(&agent()?, args, output)),
         Command::User(command) => block_on(user::run(&agent()?, command, output)),

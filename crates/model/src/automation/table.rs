@@ -36,15 +36,15 @@ macro_rules! actions {
 actions! {
     DrainBackend "drain-backend" Steer Continues None, Limit::None, None,
         "Sends new connections away from an API server or a node that fails its checks.";
-    WithdrawApiServer "withdraw-api-server" Steer Continues None, Limit::Own("once per outage; repeated while its host is impaired"), Some(event::AUTOMATION),
-        "Withdraws a lost or impaired API server from the `kubernetes` Service.";
+    WithdrawApiServer "withdraw-api-server" Steer Continues None, Limit::Own("once per outage; repeated while its host has a fault that fails requests"), Some(event::AUTOMATION),
+        "Withdraws a draining, lost or failing API server from the `kubernetes` Service.";
     WithdrawPods "withdraw-pods" Steer Continues LostNodes, Limit::Own("once per loss, and fewer than half of the nodes"), Some(event::PODS_WITHDRAWN),
         "Marks the Pods of a lost node as not ready.";
     TaintNode "taint-node" Steer Continues LostNodes, Limit::Own("fewer than half of the nodes"), Some(event::AUTOMATION),
         "Keeps new Pods off a node whose pod network is down.";
     CorrectDrift "correct-drift" Steer Continues None, Limit::None, None,
         "Restores khactl's own files, routes, sysctls, filter rules and manifests.";
-    DisarmAlarm "disarm-alarm" Steer Continues None, Limit::None, Some(event::AUTOMATION),
+    DisarmAlarm "disarm-alarm" Steer Continues None, Limit::Every(2), Some(event::AUTOMATION),
         "Disarms an etcd alarm whose cause is gone.";
     MoveVip "move-vip" Move Stops None, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),
         "Moves the VIP off a host that cannot serve its clients.";
@@ -53,7 +53,9 @@ actions! {
     MoveEtcdLeader "move-etcd-leader" Move Stops None, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),
         "Moves etcd's leadership off an impaired host, a bad link or a witness.";
     MoveAgentsLeader "move-agents-leader" Move Stops None, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),
-        "Moves the agents' leadership off an impaired host, a bad link or a full disk.";
+        "Moves the agents' leadership off an impaired host or a bad link.";
+    LeaveFullDisk "leave-full-disk" Move Continues None, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),
+        "Moves the agents' leadership off a full disk, which would block the operators' commands.";
     VacateHost "vacate-host" Move Continues None, Limit::Every(2), Some(event::ROLE_MOVED),
         "Moves a role off a host that an operator maintains, reboots or removes.";
     ClearLease "clear-lease" Move Continues None, Limit::Own("once per holder"), Some(event::AUTOMATION),
@@ -62,13 +64,13 @@ actions! {
         "Pauses an impaired etcd leader that cannot transfer its leadership, for at most 10 s.";
     StopImpairedController "stop-impaired-controller" Interrupt Stops ImpairedHosts, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),
         "Restarts a leading controller manager or scheduler on an impaired host.";
-    RestartHung "restart-hung" Interrupt Stops None, Limit::Own("the restart backoff"), Some(event::AUTOMATION),
+    RestartHung "restart-hung" Interrupt Stops None, Limit::Own("the restart backoff; on a node, a wait that doubles from five minutes"), Some(event::AUTOMATION),
         "Restarts a component that makes no progress.";
     RestartAgent "restart-agent" Interrupt Continues None, Limit::Own("the restart delay of systemd"), Some(event::AGENT_STARTED),
         "Ends khad after a panic, or when it no longer answers the watchdog of systemd.";
-    RollingRestart "rolling-restart" Interrupt Stops None, Limit::Own("one host at a time"), Some(event::OPERATION),
+    RollingRestart "rolling-restart" Interrupt Stops None, Limit::Own("one host at a time"), Some(event::AUTOMATION),
         "Restarts components that are 300 days old, or have the arguments of another khad version.";
-    RollBackArguments "roll-back-arguments" Interrupt Continues None, Limit::Own("once per change"), Some(event::OPERATION),
+    RollBackArguments "roll-back-arguments" Interrupt Continues None, Limit::Own("once per change"), Some(event::AUTOMATION),
         "Restores the previous arguments when a host fails with those that an operator has applied.";
     ResetDeadBackend "reset-dead-backend" Interrupt Continues None, Limit::Own("once per outage"), Some(event::AUTOMATION),
         "Resets the connections to an API server or a node that is gone.";
@@ -82,26 +84,26 @@ actions! {
         "Resets the Pods' connections to the API server of a lost host.";
     ResetPodConnections "reset-pod-connections" Interrupt Continues LostNodes, Limit::None, Some(event::AUTOMATION),
         "Resets the Pods' connections to the Pods of a lost node.";
-    Defragment "defragment" Interrupt Stops Repair, Limit::Own("once an hour"), Some(event::OPERATION),
+    Defragment "defragment" Interrupt Stops Repair, Limit::Own("once an hour"), Some(event::AUTOMATION),
         "Defragments etcd, one member at a time.";
     RestartPods "restart-pods" Interrupt Stops None, Limit::None, Some(event::AUTOMATION),
         "Stops the Pods of a node whose pod range has changed.";
     RepairKubelet "repair-kubelet" Interrupt Stops None, Limit::Every(20), Some(event::AUTOMATION),
         "Deletes a checkpoint or a certificate that the kubelet cannot use, and restarts it.";
     RollBackNode "roll-back-node" Interrupt Continues None, Limit::Own("once per change"), Some(event::AUTOMATION),
-        "Restores a node's previous configuration when the one that an operator has applied fails.";
-    FenceNode "fence-node" Destroy Stops Fencing, Limit::Own("one node at a time, and a tenth of the nodes in all"), Some(event::NODE_FENCED),
+        "Restores a node's previous configuration, or leaves out a drop-in of containerd, when the new one fails.";
+    FenceNode "fence-node" Destroy Stops Fencing, Limit::Own("one node at a time, and in all a tenth of the nodes, but at least one"), Some(event::NODE_FENCED),
         "Powers off a lost node.";
     FinishFence "finish-fence" Destroy Continues None, Limit::Own("once per fence"), Some(event::NODE_FENCED),
         "Deletes the Pods of a node that is confirmed to be off.";
-    RepairMember "repair-member" Destroy Stops Repair, Limit::Own("once in ten minutes"), Some(event::OPERATION),
+    RepairMember "repair-member" Destroy Stops Repair, Limit::Own("once per `repair.minInterval`"), Some(event::AUTOMATION),
         "Rebuilds a damaged etcd member or Raft store from the other members.";
-    DiscardHistory "discard-history" Destroy Stops Repair, Limit::Own("once in ten minutes"), Some(event::OPERATION),
+    DiscardHistory "discard-history" Destroy Stops Repair, Limit::Own("once per `repair.minInterval`"), Some(event::AUTOMATION),
         "Compacts etcd's history when its database is full.";
-    RemoveJoiner "remove-joiner" Destroy Stops None, Limit::Own("once per join"), Some(event::OPERATION),
+    RemoveJoiner "remove-joiner" Destroy Stops None, Limit::Own("once per join"), Some(event::AUTOMATION),
         "Removes a joining host that has fallen silent.";
     RebuildContainerd "rebuild-containerd" Destroy Stops Repair, Limit::AtMost(3, 3_600), Some(event::AUTOMATION),
-        "Deletes the damaged state of containerd, which restarts the node's Pods.";
+        "Deletes the lost or damaged state of containerd, which restarts the node's Pods.";
     CleanRemovedHost "clean-removed-host" Destroy Continues None, Limit::Own("once per removal"), Some(event::OPERATION),
         "Cleans a host that an operator has removed, and deletes its Node.";
     Prune "prune" Destroy Continues None, Limit::Own("the retention settings"), None,
@@ -111,9 +113,9 @@ actions! {
     ReleaseVip "release-vip" Safety Continues None, Limit::Own("the backoff of the lease"), Some(event::VIP_RELEASED),
         "Gives up the VIP on a host without a link or a quorum, and stops its `onAcquire` command.";
     FenceController "fence-controller" Safety Continues None, Limit::None, Some(event::AUTOMATION),
-        "Stops a leading controller manager or scheduler on a host without a quorum.";
+        "Pauses a leading controller manager or scheduler on a host without a quorum, and kills it unless it can be resumed.";
     StopStaleController "stop-stale-controller" Safety Continues None, Limit::Own("once per process"), Some(event::AUTOMATION),
-        "Stops a controller manager or scheduler whose Lease another host has acquired.";
+        "Stops a controller manager or scheduler that has lost its Lease.";
     DeposeOutvotedEtcd "depose-outvoted-etcd" Safety Continues None, Limit::Every(2), Some(event::ROLE_MOVED),
         "Moves etcd's leadership off a member whose data differs from the majority's.";
     HoldKubelet "hold-kubelet" Safety Continues None, Limit::None, None,

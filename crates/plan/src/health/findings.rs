@@ -7,6 +7,7 @@ use khactl_model::health::{LinkFact, Observation, Timing};
 use khactl_model::spec::ValidSpec;
 use std::collections::BTreeMap;
 
+use super::Observations;
 use super::fault::{Cause, ClientFault, LinkFault, Port, Slowness, Traffic};
 use super::marks::Finding;
 use super::samples::WINDOW_MS;
@@ -22,6 +23,8 @@ const GATEWAY_SILENT_MS: u64 = 2_000;
 const VIP_FAILING_MS: u64 = 2_000;
 /// Each member of the lease sends a datagram at least once a second.
 const LEASE_HEARD_MS: u64 = 1_500;
+/// An observation reaches a peer sooner than this, and the datagrams of a managed cluster arrive more often than that.
+const UNHEARD_MS: (u64, u64) = (1_600, 500);
 
 /// By how much a median must exceed the multiple of the usual one. That of a round trip is a fifth of the VIP's lease if that is more.
 const ROUND_TRIP_US: u32 = 50_000;
@@ -51,6 +54,10 @@ pub(super) struct Seen<'a> {
     /// For how long it has been heard from without a break.
     pub(super) present_ms: u64,
     pub(super) is_witness: bool,
+    /// Its API server has much more to do than another.
+    pub(super) is_loaded: bool,
+    /// Work of khactl's own, or of that server, may delay any of its probes.
+    pub(super) has_own_load: bool,
 }
 
 impl<'a> Seen<'a> {
@@ -70,6 +77,20 @@ impl<'a> Seen<'a> {
     }
 }
 
+/// False while no member reaches the host at all. The probes that fail meanwhile recover one by one, and are no sign of a bad link.
+pub(super) fn is_present(all: &Observations, host_id: u64) -> bool {
+    let Some((_, age_ms)) = all.get(&host_id) else {
+        return false;
+    };
+    let recent = all.values().filter(|(_, age_ms)| *age_ms < UNHEARD_MS.0);
+    let mut links = recent.filter_map(|(other, age_ms)| Some((other.links.get(&host_id)?, *age_ms)));
+    *age_ms < UNHEARD_MS.0
+        || links.any(|(link, age_ms)| {
+            let hears = link.lease_silent_ms.is_some_and(|ms| ms + age_ms < UNHEARD_MS.1);
+            hears || link.small_pass || link.timing.failing_ms < IN_FLIGHT_MS
+        })
+}
+
 fn sudden<T>(fault: T) -> Finding<T> {
     Finding {
         fault,
@@ -78,7 +99,7 @@ fn sudden<T>(fault: T) -> Finding<T> {
     }
 }
 
-fn gradual<T>(fault: T, is_excused: bool) -> Finding<T> {
+pub(super) fn gradual<T>(fault: T, is_excused: bool) -> Finding<T> {
     Finding {
         fault,
         is_gradual: true,
@@ -171,7 +192,7 @@ pub(super) fn links(seen: &[Seen<'_>], spec: &ValidSpec) -> (Links, Links) {
     };
     let mut second = Links::new();
     let find = |(a, b): (&Seen<'_>, &Seen<'_>)| {
-        let is_excused = is_overloaded(seen) || a.observation.busy || b.observation.busy;
+        let is_excused = is_overloaded(seen) || a.has_own_load || b.has_own_load;
         let finding = match (unreachable(a, b, api_failing_ms), slow(a, b)) {
             (Some(blocked), Some(slow @ LinkFault::SlowEtcd { .. }))
                 if !blocked.affects(Traffic::Etcd) =>
@@ -295,7 +316,7 @@ fn cause(host: &Seen<'_>, others: &[Seen<'_>], links: &Links) -> Option<Finding<
     {
         return network;
     }
-    let is_excused = own.busy || own.starting;
+    let is_excused = host.has_own_load || own.starting;
     // A slow CPU delays every other probe too.
     let cpu_us = own.cpu.map_or(0, |cpu| cpu.median_us);
     let disk = slowness(host, others, |found| found.disk, (DISK_US, FACTOR))
@@ -310,7 +331,7 @@ fn cause(host: &Seen<'_>, others: &[Seen<'_>], links: &Links) -> Option<Finding<
         .iter()
         .all(|other| link_of(links, host, other).is_none());
     let api = slowness(host, others, |found| found.api, (API_US, FACTOR))
-        .filter(|found| has_good_links && matches!(found, Slowness::Slow { .. }))
+        .filter(|found| has_good_links && !host.is_loaded && matches!(found, Slowness::Slow { .. }))
         .map(|slowness| gradual(Cause::ApiServer(slowness), is_excused));
     let local = if is_only_disk {
         disk.or(cpu)

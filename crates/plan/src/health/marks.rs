@@ -103,9 +103,13 @@ impl<K: Ord + Copy, T: Clone> Marks<K, T> {
             };
             self.confirmed.insert(key, confirmed);
         }
+        self.marks(now_ms)
+    }
+
+    pub(super) fn marks(&self, now_ms: u64) -> BTreeMap<K, Mark<T>> {
         let mark = |known: &Confirmed<T>| Mark {
             fault: known.fault.clone(),
-            is_active: ago(known.last_ms) <= ACTIVE_MS,
+            is_active: now_ms.saturating_sub(known.last_ms) <= ACTIVE_MS,
         };
         let confirmed = self.confirmed.iter();
         confirmed

@@ -11,7 +11,8 @@
 //! If the readiness probe covers everything that the liveness probe checks, its success counts for both.
 
 use khactl_model::facts::ProbeFact;
-use khactl_model::spec::{ProbeSpec, Probes};
+use khactl_model::component::ComponentName;
+use khactl_model::spec::{ProbeAction, ProbeSpec, Probes};
 
 /// The probe interval until the first success, regardless of the period, because it determines how soon the control plane serves.
 const EAGER_MS: u64 = 100;
@@ -24,6 +25,10 @@ const LIVENESS_SLACK_MS: u64 = 250;
 
 /// After startup, a process has this long to become ready before it counts as failing.
 const READY_WITHIN_MS: u64 = 5_000;
+
+/// The timeout and the liveness failure threshold that kubeadm sets. A process that makes progress gets at least these.
+const BUSY_TIMEOUT_MS: u32 = 15_000;
+const BUSY_FAILURES: u16 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeKind {
@@ -126,6 +131,15 @@ impl Probing {
         }
     }
 
+    /// How long a probe may take while the process makes progress. Only an API server's readiness moves clients, so the other
+    /// components need this only for liveness.
+    pub fn busy_timeout_ms(&self, component: ComponentName, kind: ProbeKind) -> Option<u32> {
+        let spec = self.spec(kind)?;
+        let asks_process = matches!(&spec.action, ProbeAction::HttpGet(get) if get.port.is_none());
+        let applies = component == ComponentName::KubeApiserver || kind == ProbeKind::Liveness;
+        (asks_process && applies && spec.timeout_ms < BUSY_TIMEOUT_MS).then_some(BUSY_TIMEOUT_MS)
+    }
+
     /// Records that a probe was sent.
     pub fn asked(&mut self, kind: ProbeKind, now_ms: u64) {
         let history = self.history_mut(kind);
@@ -146,6 +160,7 @@ impl Probing {
             history.failures = history.failures.saturating_add(1);
         }
         let history = *history;
+        let was_busy = history.sent_ms.is_some_and(|sent_ms| now_ms >= sent_ms + u64::from(BUSY_TIMEOUT_MS));
         let Some(spec) = self.spec(kind).cloned() else {
             return;
         };
@@ -164,7 +179,8 @@ impl Probing {
                 self.doubted = None;
             }
             (ProbeKind::Liveness, Err(why)) => {
-                if history.failures >= spec.failure_threshold {
+                let is_spared = was_busy && spec.timeout_ms < BUSY_TIMEOUT_MS && history.failures < BUSY_FAILURES;
+                if history.failures >= spec.failure_threshold && !is_spared {
                     if history.passed || self.trusts_liveness() {
                         let times =
                             khactl_errors::counted(history.failures, "time", "times in a row");

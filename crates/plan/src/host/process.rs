@@ -75,6 +75,11 @@ pub(crate) fn keep(cx: &Cx<'_>, spec: ProcessSpec) -> Plan {
 /// Like `keep`, for a process that khavip kills when it loses contact with a majority. A SIGKILL then indicates no fault of the process
 /// unless it recurs, as with the OOM killer.
 pub(crate) fn keep_fenced(cx: &Cx<'_>, spec: ProcessSpec) -> Plan {
+    // A stopped process answers neither probes nor SIGTERM. khavip resumes or kills it within its `renewDeadline`.
+    let vip = cx.facts.vip.as_ref();
+    if cx.runs(spec.name) && vip.is_some_and(|vip| vip.stopped_components.contains(&spec.name)) {
+        return Plan::only(Status::starting("it is paused, because this host lost contact with a majority"));
+    }
     let killed = cx.process(spec.name).is_some_and(|process| {
         let exit = process.exit.as_ref();
         process.quick_exits < FENCING_EXITS_MAX
@@ -260,15 +265,16 @@ pub(crate) fn stop_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -
         grace_ms: HUNG_GRACE_MS,
         why: why.to_owned(),
     };
+    let next = if cx.facts.is_paused { "is not restarted while the automation is paused" } else { "is being restarted" };
     let mut plan = Plan::with(
-        Status::starting(format!("it is unresponsive and is being restarted: {why}")),
+        Status::starting(format!("it is unresponsive and {next}: {why}")),
         effect,
     );
     plan.problems.push(Problem {
         code: codes::COMPONENT_HUNG.to_owned(),
         host: cx.host.name.clone(),
         subject: name.to_string(),
-        text: format!("{name} is unresponsive and is being restarted: {why}"),
+        text: format!("{name} is unresponsive and {next}: {why}"),
         advice: format!(
             "if this recurs, check CPU, memory and disk on {0}; `khactl logs {name} --host {0}` shows its last output",
             cx.host.name

@@ -94,6 +94,17 @@ fn no_sequence_with_recoveries_joins_and_removals_violates_the_rules_for_data() 
     simulate(&World::new(None), actions::sequence_with_recoveries);
 }
 
+#[test]
+fn no_sequence_at_the_highest_level_violates_the_rules_for_data() {
+    let mut start = World::new(None);
+    let level = khactl_plan::spec::features::SUPPORTED_LEVEL;
+    start.cluster.raise_level(level);
+    simulate(&start, actions::sequence);
+    simulate(&start, actions::sequence_with_recoveries);
+    start.cluster.add_nodes(&["cp2", "n1", "n2"], 1);
+    simulate(&start, actions::sequence_with_nodes);
+}
+
 fn simulate(start: &World, sequence: fn(u64) -> Vec<Action>) {
     let (first, count) = (
         setting("KHACTL_SIM_FIRST", 0),

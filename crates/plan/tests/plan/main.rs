@@ -1,6 +1,7 @@
 //! Tests of the public API: properties of every component, and whole operations on a fake cluster.
 
 mod arguments;
+mod automation;
 mod backup;
 mod clean_restore;
 mod commands;

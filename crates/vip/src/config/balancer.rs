@@ -47,6 +47,7 @@ pub(super) fn config(
     }
     listeners.extend(vips.iter().map(|vip| SocketAddr::from((vip.address, port))));
     let mut backends: Vec<BackendConfig> = Vec::with_capacity(pushed.backends.len());
+    let mut spared = Vec::new();
     for backend in &pushed.backends {
         let address = socket("balancer.backends", &backend.address)?;
         if listeners.contains(&address) || backends.iter().any(|b| b.address == address) {
@@ -55,6 +56,7 @@ pub(super) fn config(
                 format!("{address} is listed twice, or is the balancer's own address"),
             ));
         }
+        spared.extend(backend.spared.then_some(address));
         backends.push(BackendConfig {
             host: host("balancer.backends", &backend.host)?,
             address,
@@ -83,6 +85,7 @@ pub(super) fn config(
             None => HealthConfig::default(),
         },
         backends,
+        spared,
         limits: match &pushed.limits {
             Some(limits) => limits_of(limits)?,
             None => Limits::default(),

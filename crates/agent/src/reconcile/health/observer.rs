@@ -44,6 +44,7 @@ pub(super) struct Observer {
     vip: Since,
     operation: Since,
     busy_until_ms: u64,
+    meter: khactl_plan::health::Meter,
 }
 
 impl Observer {
@@ -65,9 +66,9 @@ impl Observer {
         let server = agent
             .processes
             .facts()
-            .remove(&ComponentName::KubeApiserver);
+            .remove(&ComponentName::KubeApiserver).filter(|server| server.running);
+        let activity = server.as_ref().and_then(|server| khactl_host::activity::of(server.pid));
         let server_ms = server
-            .filter(|server| server.running)
             .map(|server| now_ms.saturating_sub(server.started_at_ms));
         let is_healthy = own
             .and_then(|own| backend(spec, &vip, own))
@@ -79,6 +80,7 @@ impl Observer {
         if member.cluster.own_load.is_active() || (1..OPERATION_MS).contains(&operation_ms) {
             self.busy_until_ms = now_ms + BUSY_AFTER_MS;
         }
+        let is_full = member.views.host.borrow().report.as_ref().is_some_and(|report| report.full);
         let mut suspect_data = suspects(member);
         // etcd's alarm does not say which member is right, so all are in doubt until they are compared.
         if suspect_data.is_empty() && etcd.as_ref().is_some_and(|etcd| etcd.has_alarm(CORRUPT)) {
@@ -107,6 +109,7 @@ impl Observer {
             disk: measured.disk.as_ref().map(|disk| disk.timing(now_ms)),
             cpu: None,
             api: server_ms.map(|_| measured.api.timing(now_ms)),
+            demand: activity.map(|activity| self.meter.read(activity, now_ms)),
             busy: now_ms < self.busy_until_ms,
             starting: server_ms.is_some_and(|ms| ms < STARTING_MS),
             gateway: measured.gateway.clone(),
@@ -117,9 +120,11 @@ impl Observer {
             }),
             runs_api: (server_ms.is_some() || is_healthy)
                 && !agent.shutting_down.load(Ordering::Relaxed),
+            is_full,
             can_hold_vip: vip.fit && vip.ready,
             stopped_holders: measured.stopped_holders.values().cloned().collect(),
             suspect_data,
+            diagnosis: measured.diagnosis.clone(),
             nodes: measured.nodes.report(now_ms),
         }
     }
