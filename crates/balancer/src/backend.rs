@@ -129,7 +129,9 @@ impl Backend {
                 config,
                 health: Health::new(health.rise, health.fall),
                 record: CheckHistory::default(),
-                cut_off: false, last_reset: None, is_spared: false,
+                cut_off: false,
+                last_reset: None,
+                is_spared: false,
                 suspicion: Suspicion::default(),
                 reason: "not checked yet".to_owned(),
             }),
@@ -162,7 +164,11 @@ impl Backend {
 
     pub(crate) fn as_peer(&self) -> Peer {
         let state = self.state();
-        Peer { history: state.record, is_healthy: state.health.is_healthy(), is_local: state.config.preferred }
+        Peer {
+            history: state.record,
+            is_healthy: state.health.is_healthy(),
+            is_local: state.config.preferred,
+        }
     }
 
     pub(crate) fn set_spared(&self, is_spared: bool) {
@@ -176,7 +182,9 @@ impl Backend {
         let at = monotonic();
         let is_evicted = state.config.evicted && state.config.draining && any_available;
         let failed = state.record.reset(state.is_spared, peers, at);
-        let reset = failed.filter(|_| state.health.is_unhealthy()).or(is_evicted.then_some(Reset::Evicted));
+        let reset = failed
+            .filter(|_| state.health.is_unhealthy())
+            .or(is_evicted.then_some(Reset::Evicted));
         let before = std::mem::replace(&mut state.cut_off, reset.is_some());
         let Some(kind) = reset.filter(|_| !before) else {
             return false;
@@ -184,7 +192,12 @@ impl Backend {
         let connections = self.counters.open.load(Ordering::Relaxed);
         if connections > 0 {
             let reason = state.reason.clone();
-            state.last_reset = Some(LastReset { at, kind, connections, reason });
+            state.last_reset = Some(LastReset {
+                at,
+                kind,
+                connections,
+                reason,
+            });
         }
         true
     }
@@ -319,8 +332,8 @@ impl Backend {
         let state = self.state();
         BackendStatus {
             backend: state.config.clone(),
-busy: state.health.is_unhealthy() && state.record.is_busy(state.is_spared, monotonic()),
-last_reset: state.last_reset.clone(),
+            busy: state.health.is_unhealthy() && state.record.is_busy(state.is_spared, monotonic()),
+            last_reset: state.last_reset.clone(),
             healthy: state.health.is_healthy(),
             suspect: state.suspicion.is_suspect(),
             reason: if state.health.is_healthy() {

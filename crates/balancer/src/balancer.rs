@@ -211,8 +211,8 @@ impl Shared {
         backends: Vec<Arc<Backend>>,
     ) -> Vec<Arc<Backend>> {
         for backend in &backends {
-backend.set_spared(config.spared.contains(&backend.address()));
-}
+            backend.set_spared(config.spared.contains(&backend.address()));
+        }
         let mut current = self.current();
         current.method = config.method;
         current.backends_speak_tls = config.health.scheme.is_tls();
@@ -339,21 +339,21 @@ backend.set_spared(config.spared.contains(&backend.address()));
         self.any_healthy.send_if_modified(|present| {
             let backends = self.backends();
             let peer = |backend: &Arc<Backend>| {
-let mut peer = backend.as_peer();
-peer.is_healthy &= can_take_clients(&self.config.borrow(), backend.address());
-peer
-};
-let all: Vec<Peer> = backends.iter().map(peer).collect();
+                let mut peer = backend.as_peer();
+                peer.is_healthy &= can_take_clients(&self.config.borrow(), backend.address());
+                peer
+            };
+            let all: Vec<Peer> = backends.iter().map(peer).collect();
             let any_available = backends.iter().any(|backend| backend.is_available());
             for (index, backend) in backends.iter().enumerate() {
- let peers = [&all[..index], &all[index + 1..]].concat();
- if backend.begins_cut_off(&peers, any_available) {
+                let peers = [&all[..index], &all[index + 1..]].concat();
+                if backend.begins_cut_off(&peers, any_available) {
                     self.clients.note_cut(monotonic());
                     backend.cut();
                 }
             }
-let any_healthy = backends.iter().any(|backend| backend.is_healthy());
-std::mem::replace(present, any_healthy) != any_healthy
+            let any_healthy = backends.iter().any(|backend| backend.is_healthy());
+            std::mem::replace(present, any_healthy) != any_healthy
         });
     }
 

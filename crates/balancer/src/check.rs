@@ -88,10 +88,15 @@ impl Check {
         }
         // The kernel accepts for a process that is busy or hung, and also once a short interruption has ended.
         let limit = (ACCEPT_TIME + 3 * self.backend.connect_latency.time()).min(deadline);
-        let is_reachable = has_connected || matches!(timeout(limit, self.connect()).await, Ok(Ok(_)));
+        let is_reachable =
+            has_connected || matches!(timeout(limit, self.connect()).await, Ok(Ok(_)));
         Err(Unready {
             why: format!("no answer within {} ms", deadline.as_millis()),
-            kind: if is_reachable { Failure::Silent } else { Failure::Unreachable },
+            kind: if is_reachable {
+                Failure::Silent
+            } else {
+                Failure::Unreachable
+            },
         })
     }
 
@@ -132,17 +137,23 @@ impl Check {
                 kind: Failure::ShuttingDown,
             })
         } else {
-            Err(Unready { why: format!("answered {status}"), kind: Failure::NotReady })
+            Err(Unready {
+                why: format!("answered {status}"),
+                kind: Failure::NotReady,
+            })
         }
     }
 
     async fn connect(&self) -> Result<TcpStream, Unready> {
         let address = self.backend.address();
         let began = monotonic();
-        let mut stream = TcpStream::connect(address)
-            .await
-            .map_err(|cause| Unready { why: format!("connecting failed: {cause}"), kind: match cause.kind() {
- ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Failure::Broken, _ => Failure::Unreachable } })?;
+        let mut stream = TcpStream::connect(address).await.map_err(|cause| Unready {
+            why: format!("connecting failed: {cause}"),
+            kind: match cause.kind() {
+                ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Failure::Broken,
+                _ => Failure::Unreachable,
+            },
+        })?;
         self.backend
             .connect_latency
             .record(monotonic().saturating_sub(began));

@@ -83,7 +83,13 @@ pub struct CheckHistory {
 
 impl CheckHistory {
     /// Records the result of a check sent at `sent_at`, and whether it changed the health state.
-    pub fn note(&mut self, sent_at: Duration, failure: Option<Failure>, changed: bool, now: Duration) {
+    pub fn note(
+        &mut self,
+        sent_at: Duration,
+        failure: Option<Failure>,
+        changed: bool,
+        now: Duration,
+    ) {
         let last = match failure {
             None => &mut self.last_pass,
             Some(_) => &mut self.last_failure,
@@ -107,7 +113,9 @@ impl CheckHistory {
     pub fn is_busy(&self, is_spared: bool, now: Duration) -> bool {
         match self.failure {
             None => true,
-            Some(Failure::Silent | Failure::Busy) => is_spared || self.busy_at.is_some_and(|at| now < at + BUSY_GRACE),
+            Some(Failure::Silent | Failure::Busy) => {
+                is_spared || self.busy_at.is_some_and(|at| now < at + BUSY_GRACE)
+            }
             Some(Failure::NotReady) => is_spared,
             Some(_) => false,
         }
@@ -115,7 +123,10 @@ impl CheckHistory {
 
     /// Why the connections of this unhealthy backend are to be reset, if they are.
     pub fn reset(&self, is_spared: bool, peers: &[Peer], now: Duration) -> Option<Reset> {
-        if !peers.iter().any(|peer| peer.is_healthy && self.fails_alone(&peer.history)) {
+        if !peers
+            .iter()
+            .any(|peer| peer.is_healthy && self.fails_alone(&peer.history))
+        {
             return None;
         }
         if let Some(since) = self.shutdown {
@@ -124,7 +135,9 @@ impl CheckHistory {
         match self.failure? {
             Failure::Declined => None,
             Failure::Broken => Some(Reset::Dead),
-            Failure::Unreachable => (self.is_unreachable_alone(peers) || now >= self.changed_at + ISOLATION_GRACE).then_some(Reset::Dead),
+            Failure::Unreachable => (self.is_unreachable_alone(peers)
+                || now >= self.changed_at + ISOLATION_GRACE)
+                .then_some(Reset::Dead),
             _ => (!self.is_busy(is_spared, now)).then_some(Reset::Stalled),
         }
     }
@@ -136,7 +149,12 @@ impl CheckHistory {
 
     /// The same for the network. The local API server is no proof, because it caches its check of etcd for seconds.
     fn is_unreachable_alone(&self, peers: &[Peer]) -> bool {
-        let remote = || peers.iter().filter(|peer| !peer.is_local).map(|peer| &peer.history);
+        let remote = || {
+            peers
+                .iter()
+                .filter(|peer| !peer.is_local)
+                .map(|peer| &peer.history)
+        };
         remote().next().is_none()
             || remote().any(|other| {
                 other.failure != Some(Failure::Unreachable)
@@ -166,11 +184,18 @@ mod tests {
 
     /// It is unhealthy from 1,250 ms on.
     fn failing(kind: Failure) -> CheckHistory {
-        record(&[(500, 1_000, Some(kind), false), (750, 1_250, Some(kind), true)])
+        record(&[
+            (500, 1_000, Some(kind), false),
+            (750, 1_250, Some(kind), true),
+        ])
     }
 
     fn peer(history: CheckHistory) -> Peer {
-        Peer { history, is_healthy: true, is_local: false }
+        Peer {
+            history,
+            is_healthy: true,
+            is_local: false,
+        }
     }
 
     fn passes(at: u64) -> [Peer; 1] {
@@ -181,13 +206,19 @@ mod tests {
     fn a_hung_backend_fails_alone_once_another_passes_later() {
         let hangs = failing(Failure::Silent);
         assert_eq!(hangs.reset(false, &passes(1_000), ms(9_000)), None);
-        assert_eq!(hangs.reset(false, &passes(1_251), ms(1_252)), Some(Reset::Stalled));
+        assert_eq!(
+            hangs.reset(false, &passes(1_251), ms(1_252)),
+            Some(Reset::Stalled)
+        );
     }
 
     #[test]
     fn a_stopping_backend_gets_a_grace_period() {
         for (now, expected) in [(3_999, None), (4_000, Some(Reset::Stopping))] {
-            assert_eq!(failing(Failure::ShuttingDown).reset(true, &passes(1_500), ms(now)), expected);
+            assert_eq!(
+                failing(Failure::ShuttingDown).reset(true, &passes(1_500), ms(now)),
+                expected
+            );
         }
     }
 
@@ -203,21 +234,38 @@ mod tests {
 
     #[test]
     fn a_spared_backend_is_reset_only_if_it_is_gone() {
-        for (kind, expected) in [(Failure::Silent, None), (Failure::NotReady, None), (Failure::Broken, Some(Reset::Dead)), (Failure::Unreachable, Some(Reset::Dead))] {
-            assert_eq!(failing(kind).reset(true, &passes(1_251), ms(1_252)), expected);
+        for (kind, expected) in [
+            (Failure::Silent, None),
+            (Failure::NotReady, None),
+            (Failure::Broken, Some(Reset::Dead)),
+            (Failure::Unreachable, Some(Reset::Dead)),
+        ] {
+            assert_eq!(
+                failing(kind).reset(true, &passes(1_251), ms(1_252)),
+                expected
+            );
         }
     }
 
     #[test]
     fn an_interruption_of_the_network_resets_nothing() {
         let mut lost = failing(Failure::Unreachable);
-        let local = Peer { is_local: true, ..passes(1_251)[0] };
-        let mut other = Peer { is_healthy: false, ..peer(lost) };
+        let local = Peer {
+            is_local: true,
+            ..passes(1_251)[0]
+        };
+        let mut other = Peer {
+            is_healthy: false,
+            ..peer(lost)
+        };
         assert_eq!(lost.reset(false, &[local, other], ms(6_000)), None);
         other.history.note(ms(6_000), None, false, ms(6_001));
         assert_eq!(lost.reset(false, &[local, other], ms(6_001)), None);
         lost.note(ms(6_100), Some(Failure::Unreachable), false, ms(6_600));
-        assert_eq!(lost.reset(false, &[local, other], ms(6_600)), Some(Reset::Dead));
+        assert_eq!(
+            lost.reset(false, &[local, other], ms(6_600)),
+            Some(Reset::Dead)
+        );
     }
 
     #[test]

@@ -37,8 +37,8 @@ mod tls;
 mod worker;
 
 pub use backend::{BackendStatus, LastReset};
-pub use check_history::{CheckHistory, Failure, Peer, Reset};
 pub use balancer::{Balancer, BalancerStatus, Suspension};
+pub use check_history::{CheckHistory, Failure, Peer, Reset};
 pub use clients::{ClientSet, Clients, Flow};
 pub use config::{
     BackendConfig, BalancerConfig, HealthConfig, Identity, Limits, Method, Network, NodeCheck,

@@ -14,5 +14,8 @@ pub fn of(pid: u32) -> Option<Activity> {
         ("rchar" | "wchar", bytes) => bytes.parse::<u64>().ok(),
         _ => None,
     };
-    Some(Activity { cpu_ms, bytes: io.lines().filter_map(counter).sum() })
+    Some(Activity {
+        cpu_ms,
+        bytes: io.lines().filter_map(counter).sum(),
+    })
 }

@@ -119,7 +119,8 @@ impl LeaseClient {
 
     /// Renews the Lease for its holder, which always changes its resource version. Returns false if it changed since it was read.
     pub async fn renew(&mut self, read: &ReadLease, wall_s: u64) -> Result<bool, HostError> {
-        let body = wire::renewed(&read.raw, wall_s).ok_or_else(|| self.failed("renewing", "it has no renewal time".to_owned()))?;
+        let body = wire::renewed(&read.raw, wall_s)
+            .ok_or_else(|| self.failed("renewing", "it has no renewal time".to_owned()))?;
         let (status, _) = self.call("renewing", Method::PUT, "", body.into()).await?;
         match status {
             StatusCode::OK => Ok(true),

@@ -84,16 +84,25 @@ pub struct Policy {
 impl Policy {
     pub fn new(spec: &ValidSpec, is_paused: bool) -> Self {
         let withdraws = spec.failover.lost_nodes == LostNodes::Withdraw;
-        let fences = spec.nodes.as_ref().is_some_and(|nodes| nodes.fencing.is_some());
+        let fences = spec
+            .nodes
+            .as_ref()
+            .is_some_and(|nodes| nodes.fencing.is_some());
         let switches = [
-            (Switch::ImpairedHosts, spec.failover.impaired_hosts == ImpairedHosts::Avoid),
+            (
+                Switch::ImpairedHosts,
+                spec.failover.impaired_hosts == ImpairedHosts::Avoid,
+            ),
             (Switch::LostNodes, withdraws),
             (Switch::Repair, spec.repair.automatic),
             (Switch::Fencing, withdraws && fences),
             (Switch::Failback, spec.vip.failback),
         ];
         let off = switches.into_iter().filter(|(_, is_on)| !is_on);
-        Self { is_paused, off: off.map(|(switch, _)| switch).collect() }
+        Self {
+            is_paused,
+            off: off.map(|(switch, _)| switch).collect(),
+        }
     }
 
     /// Why the action may not be taken, whatever its limit.

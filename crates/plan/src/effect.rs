@@ -198,7 +198,8 @@ pub struct VipConfig {
     /// Processes of this host that must not outlive its contact with a majority.
     pub fenced: Vec<FencedComponent>,
     #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-    pub fence_orders: std::collections::BTreeMap<ComponentName, khactl_model::leader_lease::FenceOrder>,
+    pub fence_orders:
+        std::collections::BTreeMap<ComponentName, khactl_model::leader_lease::FenceOrder>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_acquire: Option<khactl_model::spec::OnAcquire>,
     /// [`khactl_model::state::Keys::revision`]: the executor adds the lease's keys, so a change has to show here.

@@ -102,8 +102,8 @@ impl Assessor {
             seen.push(Seen {
                 observation,
                 age_ms: *age_ms,
-is_loaded: demand::is_loaded(&observations, observation),
-has_own_load: observation.busy || demand::loads_host(&observations, observation),
+                is_loaded: demand::is_loaded(&observations, observation),
+                has_own_load: observation.busy || demand::loads_host(&observations, observation),
                 present_ms: now_ms.saturating_sub(since_ms),
                 is_witness: state
                     .host_by_id(*id)
@@ -113,8 +113,8 @@ has_own_load: observation.busy || demand::loads_host(&observations, observation)
         let (links, second_faults) = findings::links(&seen, spec);
         let mut hosts = findings::hosts(&seen, &links);
         let mut health = Health {
-is_paused: false,
-overloaded: self.find_overloads(&observations, &mut hosts, now_ms),
+            is_paused: false,
+            overloaded: self.find_overloads(&observations, &mut hosts, now_ms),
             acts: state.feature_level >= MOVES_LEVEL
                 && spec.failover.impaired_hosts == ImpairedHosts::Avoid,
             hosts: self.hosts.update(hosts, now_ms),
@@ -149,7 +149,12 @@ overloaded: self.find_overloads(&observations, &mut hosts, now_ms),
     }
 
     /// Also takes those slow API servers out of `faults` that have just been overloaded, or have got the clients of another slow one.
-    fn find_overloads(&mut self, observations: &Observations, faults: &mut BTreeMap<u64, Finding<Cause>>, now_ms: u64) -> BTreeMap<u64, Mark<Overload>> {
+    fn find_overloads(
+        &mut self,
+        observations: &Observations,
+        faults: &mut BTreeMap<u64, Finding<Cause>>,
+        now_ms: u64,
+    ) -> BTreeMap<u64, Mark<Overload>> {
         let is_server = |cause: &Cause| matches!(cause, Cause::ApiServer(_));
         let (marks, before) = (self.hosts.marks(now_ms), self.overloaded.marks(now_ms));
         let has_slow_server = marks.values().any(|mark| is_server(&mark.fault));
@@ -158,8 +163,11 @@ overloaded: self.find_overloads(&observations, &mut hosts, now_ms),
             let follows = before.contains_key(id) || (has_slow_server && !marks.contains_key(id));
             let overload = match faults.get(id) {
                 None => demand::overload(observations, host),
-                Some(fault) if is_server(&fault.fault) => demand::figures(host).filter(|_| follows && !fault.is_excused),
-                Some(fault) => demand::overload(observations, host).filter(|_| fault.is_excused && !marks.contains_key(id)),
+                Some(fault) if is_server(&fault.fault) => {
+                    demand::figures(host).filter(|_| follows && !fault.is_excused)
+                }
+                Some(fault) => demand::overload(observations, host)
+                    .filter(|_| fault.is_excused && !marks.contains_key(id)),
             };
             if let Some(overload) = overload {
                 faults.remove(id);

@@ -167,7 +167,10 @@ fn lease(pushed: &v1::VipFeedRequest) -> Result<WantedLease, VipError> {
 }
 
 fn fence_order(process: &v1::VipFenced) -> (ProcessId, Order) {
-    let id = ProcessId { pid: process.pid, start_ticks: process.start_ticks };
+    let id = ProcessId {
+        pid: process.pid,
+        start_ticks: process.start_ticks,
+    };
     let order = Order {
         standby: process.standby,
         kill_after: u64::from(process.kill_after_ms) * 1_000_000,
@@ -330,14 +333,16 @@ mod tests {
                         address: "10.77.0.11:6443".to_owned(),
                         weight: 0,
                         draining: true,
-                        evicted: false, spared: false,
+                        evicted: false,
+                        spared: false,
                     },
                     v1::VipBackend {
                         host: "cp2".to_owned(),
                         address: "10.77.0.12:6443".to_owned(),
                         weight: 100,
                         draining: false,
-                        evicted: false, spared: false,
+                        evicted: false,
+                        spared: false,
                     },
                 ],
                 proxy_protocol: true,
@@ -352,8 +357,8 @@ mod tests {
                 component: "kube-scheduler".to_owned(),
                 pid: 4711,
                 start_ticks: 99,
-..v1::VipFenced::default()
-}],
+                ..v1::VipFenced::default()
+            }],
         }
     }
 

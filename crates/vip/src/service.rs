@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use khactl_errors::chain;
 use khactl_balancer::{LastReset, Reset};
+use khactl_errors::chain;
 use khactl_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -192,13 +192,16 @@ fn fence(status: &LeaseStatus, snapshot: &Snapshot) -> v1::VipFence {
                         .cloned()
                         .unwrap_or_default(),
                     pid: entry.process.pid,
-                    start_ticks: entry.process.start_ticks, ..v1::VipFenced::default()
+                    start_ticks: entry.process.start_ticks,
+                    ..v1::VipFenced::default()
                 }),
                 armed: entry.armed,
-                fired: entry.killed, stopped: entry.stopped,
+                fired: entry.killed,
+                stopped: entry.stopped,
             })
             .collect(),
-        fired: fence.fired, contact_boottime_ns: fence.contact,
+        fired: fence.fired,
+        contact_boottime_ns: fence.contact,
         reason: if fence.fired == 0 {
             String::new()
         } else {
@@ -248,8 +251,8 @@ fn status(mut snapshot: Snapshot) -> v1::VipStatusResponse {
                 host: backend.backend.host,
                 address: backend.backend.address.to_string(),
                 healthy: backend.healthy,
-busy: backend.busy,
-last_reset: backend.last_reset.and_then(reset),
+                busy: backend.busy,
+                last_reset: backend.last_reset.and_then(reset),
                 reason: backend.reason,
                 connections_open: backend.connections_open,
                 connections_total: backend.connections_total,
@@ -292,5 +295,10 @@ fn reset(last: LastReset) -> Option<v1::VipReset> {
         Reset::Evicted => "evicted",
         Reset::Stopping => return None,
     };
-    Some(v1::VipReset { at_monotonic_ms: last.at.as_millis().try_into().ok()?, kind: kind.to_owned(), connections: last.connections, reason: last.reason })
+    Some(v1::VipReset {
+        at_monotonic_ms: last.at.as_millis().try_into().ok()?,
+        kind: kind.to_owned(),
+        connections: last.connections,
+        reason: last.reason,
+    })
 }

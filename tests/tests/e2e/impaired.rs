@@ -140,7 +140,11 @@ fn long_the_roles_leave_a_host_with_a_bad_disk_or_cpu_and_the_clients_a_slow_api
     clients.assert("a slow API server", MayFail::AT_FAILOVER);
     scene.heal();
     scene.await_recovered();
-    assert_eq!(scene.roles("cp2"), roles, "a slow API server affects no role");
+    assert_eq!(
+        scene.roles("cp2"),
+        roles,
+        "a slow API server affects no role"
+    );
     scene.nothing_moves("all disks are equally slow", || {
         scene.impair_all(Fault::SlowDisk);
         observe(SLOW);

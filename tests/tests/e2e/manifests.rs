@@ -552,7 +552,10 @@ fn a_cut_off_host_fences_its_controllers(cluster: &Cluster) {
     });
     until("its fence is armed", SOON, || {
         let processes = cluster.vip_status(&host)?.fence?.processes.into_iter();
-        processes.filter(|found| found.armed).filter_map(|found| found.process).find(|found| found.component == "kube-controller-manager")
+        processes
+            .filter(|found| found.armed)
+            .filter_map(|found| found.process)
+            .find(|found| found.component == "kube-controller-manager")
     });
     cluster.lab().cut(&host).expect("a cut");
     until("khavip has killed its controller manager", SOON, || {

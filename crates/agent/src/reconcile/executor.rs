@@ -31,7 +31,11 @@ pub(crate) struct EffectExecutor {
 
 impl EffectExecutor {
     pub(crate) fn new(agent: Arc<Agent>, member: Arc<Member>) -> Self {
-        Self { agent, cluster: Arc::clone(&member.cluster), member }
+        Self {
+            agent,
+            cluster: Arc::clone(&member.cluster),
+            member,
+        }
     }
 
     /// False for an effect that the gate holds back, so that its loop does not keep hurrying.
@@ -40,14 +44,28 @@ impl EffectExecutor {
     }
 
     fn permit_restart(&self, name: ComponentName, why: &str) -> Option<Permit> {
-        self.member.permit(Action::RestartHung, &name.to_string(), why)
+        self.member
+            .permit(Action::RestartHung, &name.to_string(), why)
     }
 
-    async fn stop_hung(&self, permit: Permit, name: ComponentName, pid: u32, grace_ms: u64) -> Result<(), AgentError> {
-        let stop = self.agent.processes.stop_hung(name, pid, Duration::from_millis(grace_ms), permit.evidence());
-        stop.await.map_err(|error| host_error("kill a hung component", &error))?;
+    async fn stop_hung(
+        &self,
+        permit: Permit,
+        name: ComponentName,
+        pid: u32,
+        grace_ms: u64,
+    ) -> Result<(), AgentError> {
+        let stop = self.agent.processes.stop_hung(
+            name,
+            pid,
+            Duration::from_millis(grace_ms),
+            permit.evidence(),
+        );
+        stop.await
+            .map_err(|error| host_error("kill a hung component", &error))?;
         let message = format!("khad stopped {name}, which was unresponsive");
-        self.member.acted(permit, &self.cluster.record.host_name, message);
+        self.member
+            .acted(permit, &self.cluster.record.host_name, message);
         Ok(())
     }
 

@@ -10,9 +10,9 @@ mod nodes;
 mod observer;
 pub(crate) mod step_down;
 
-use khactl_plan::health::{Assessor, Backends, BackendsCx, Health, Samples};
 use khactl_model::health::Observation;
 use khactl_model::state::ClusterState;
+use khactl_plan::health::{Assessor, Backends, BackendsCx, Health, Samples};
 use khactl_sys::clock::monotonic;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +89,12 @@ async fn assess(agent: &Agent, member: &Member) {
             ..assessor.assess(&state, &spec, member.health.observe(own), now_ms)
         });
         let before = member.health.assessment.send_replace(Arc::clone(&health));
-        if has_news || is_stalled != before.observation(own_id).is_some_and(Observation::is_stalled) {
+        if has_news
+            || is_stalled
+                != before
+                    .observation(own_id)
+                    .is_some_and(Observation::is_stalled)
+        {
             member.health.news.send_replace(());
         }
         steer(member, &mut backends, &health, &state);
@@ -113,10 +118,18 @@ async fn assess(agent: &Agent, member: &Member) {
 /// Decides how the balancer treats each API server, and has any change pushed to khavip.
 fn steer(member: &Member, backends: &mut Backends, health: &Health, state: &ClusterState) {
     let silent = member.views.silent_hosts.borrow().clone();
-    let cx = BackendsCx { health, state, own_id: member.cluster.record.host_id, silent: &silent, now_ms: time::boot_ms() };
+    let cx = BackendsCx {
+        health,
+        state,
+        own_id: member.cluster.record.host_id,
+        silent: &silent,
+        now_ms: time::boot_ms(),
+    };
     let treatment = backends.decide(&cx, |action, host, why| {
         let permit = member.permit(action, host, why);
-        let evidence = permit.as_ref().map(|permit| ((action, host.to_owned()), permit.evidence().to_owned()));
+        let evidence = permit
+            .as_ref()
+            .map(|permit| ((action, host.to_owned()), permit.evidence().to_owned()));
         member.health.measurements().reset_evidence.extend(evidence);
         permit.is_some()
     });

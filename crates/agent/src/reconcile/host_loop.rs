@@ -56,10 +56,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     let host = HostLoop {
         agent: Arc::clone(agent),
         member: Arc::clone(member),
-        executor: Arc::new(EffectExecutor::new(
-            Arc::clone(agent),
-            Arc::clone(member),
-        )),
+        executor: Arc::new(EffectExecutor::new(Arc::clone(agent), Arc::clone(member))),
         observer: Observer::default(),
         prober: Prober::spawn(&agent.tasks, &member.health),
         paths: paths(agent),

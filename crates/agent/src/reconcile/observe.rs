@@ -123,8 +123,8 @@ impl Observer {
             health_ca: inputs.vip.health_ca.clone(),
             // Only khavip's configuration depends on these.
             confirmed: false,
-spared: BTreeSet::new(),
-is_paused: false,
+            spared: BTreeSet::new(),
+            is_paused: false,
             fence_orders: BTreeMap::new(),
             unready: BTreeSet::new(),
             processes,

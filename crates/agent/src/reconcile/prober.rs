@@ -5,13 +5,13 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use khactl_errors::chain;
+use khactl_host::activity;
 use khactl_host::probe::{Probe, Readiness, RepeatedProbe};
 use khactl_host::tls::{Alpn, TlsMaterial};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ProbeFact, ProcessFact};
 use khactl_model::spec::{HealthScheme, ProbeAction, Probes, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Key};
-use khactl_host::activity;
 use khactl_plan::health::Samples;
 use khactl_plan::{ProbeKind, Probing};
 use khactl_sys::clock::monotonic;
@@ -244,7 +244,8 @@ async fn probe_process(
     if served {
         probing.has_served();
     }
-    let is_timed = |kind| (target.component, kind) == (ComponentName::KubeApiserver, ProbeKind::Readiness);
+    let is_timed =
+        |kind| (target.component, kind) == (ComponentName::KubeApiserver, ProbeKind::Readiness);
     if is_timed(ProbeKind::Readiness) && !served {
         health.measurements().api = Samples::default();
     }
@@ -306,7 +307,12 @@ async fn probe_process(
 }
 
 /// Extends the timeout, up to `busy_ms`, for as long as the process makes progress.
-async fn run_patiently(probe: &mut RepeatedProbe, pid: u32, timeout: Duration, busy_ms: Option<u32>) -> Readiness {
+async fn run_patiently(
+    probe: &mut RepeatedProbe,
+    pid: u32,
+    timeout: Duration,
+    busy_ms: Option<u32>,
+) -> Readiness {
     let Some(busy_ms) = busy_ms else {
         return probe.run(timeout).await;
     };

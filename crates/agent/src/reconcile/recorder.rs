@@ -25,7 +25,14 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
             cause: format!("the host has been up for {} s", time::boot_ms() / 1_000),
             ..local_event(&member.cluster.record, event::AGENT_STARTED, started)
         });
-        let watch = async { tokio::join!(components(&member), vip(&member), resets(&member), leadership(&member)) };
+        let watch = async {
+            tokio::join!(
+                components(&member),
+                vip(&member),
+                resets(&member),
+                leadership(&member)
+            )
+        };
         tokio::pin!(watch, stopping);
         let mut stopped = false;
         while !stopped {
@@ -130,13 +137,20 @@ async fn resets(member: &Member) {
     let khavip = VipClient::new(&member.cluster.config.vip_socket());
     let mut recorded_ms = u64::try_from(khactl_sys::clock::monotonic().as_millis()).unwrap_or(0);
     while view.changed().await.is_ok() {
-        let last_ms = view.borrow().fact.as_ref().map_or(0, |fact| fact.reset_at_ms);
+        let last_ms = view
+            .borrow()
+            .fact
+            .as_ref()
+            .map_or(0, |fact| fact.reset_at_ms);
         if last_ms <= recorded_ms {
             continue;
         }
         let (known_ms, status) = (recorded_ms, khavip.raw_status().await);
         for backend in status.into_iter().flat_map(|status| status.backends) {
-            let Some(reset) = backend.last_reset.filter(|reset| reset.at_monotonic_ms > known_ms) else {
+            let Some(reset) = backend
+                .last_reset
+                .filter(|reset| reset.at_monotonic_ms > known_ms)
+            else {
                 continue;
             };
             recorded_ms = recorded_ms.max(reset.at_monotonic_ms);
@@ -145,13 +159,27 @@ async fn resets(member: &Member) {
                 "evicted" => Action::EvictBackend,
                 _ => Action::ResetStalledBackend,
             };
-            let verdict = member.health.measurements().reset_evidence.remove(&(action, backend.host.clone()));
-            let check = (!reset.reason.is_empty()).then(|| format!("its health check failed: {}", reset.reason));
+            let verdict = member
+                .health
+                .measurements()
+                .reset_evidence
+                .remove(&(action, backend.host.clone()));
+            let check = (!reset.reason.is_empty())
+                .then(|| format!("its health check failed: {}", reset.reason));
             let evidence: Vec<String> = verdict.into_iter().chain(check).collect();
             let own = &member.cluster.record.host_name;
-            let connections = khactl_errors::counted(reset.connections, "connection", "connections");
-            let message = format!("the balancer on {own} reset {connections} to the API server on {}", backend.host);
-            member.monitoring.record(action.event(time::wall_ms(), own, message, evidence.join("; ")));
+            let connections =
+                khactl_errors::counted(reset.connections, "connection", "connections");
+            let message = format!(
+                "the balancer on {own} reset {connections} to the API server on {}",
+                backend.host
+            );
+            member.monitoring.record(action.event(
+                time::wall_ms(),
+                own,
+                message,
+                evidence.join("; "),
+            ));
         }
     }
 }

@@ -246,8 +246,8 @@ impl VipLoop {
             confirmed,
             unready: self.member.unready.hosts(time::boot_ms()),
             avoided: backends.avoided,
-spared: backends.spared,
-is_paused: self.member.paused_until_ms().is_some(),
+            spared: backends.spared,
+            is_paused: self.member.paused_until_ms().is_some(),
             ..Facts::default()
         };
         let paths = Arc::clone(&self.paths);
@@ -281,7 +281,11 @@ is_paused: self.member.paused_until_ms().is_some(),
         let failures = self.execute(&state, plan.effects).await;
         let failed = !failures.is_empty();
         let armed = fact.as_ref().map_or(0, |fact| fact.fenced_components.len());
-        let standbys = config.fence_orders.values().filter(|order| order.standby).count();
+        let standbys = config
+            .fence_orders
+            .values()
+            .filter(|order| order.standby)
+            .count();
         let arming = self
             .arming
             .in_progress(armed + standbys < config.fenced.len(), time::boot_ms());
@@ -291,7 +295,10 @@ is_paused: self.member.paused_until_ms().is_some(),
             .is_some_and(|fact| fact.fed == vip_config_digest(&config));
         if current
             && let Some(fact) = &fact
-            && self.member.identities.confirm(&config.fence_orders, &fact.fenced_components)
+            && self
+                .member
+                .identities
+                .confirm(&config.fence_orders, &fact.fenced_components)
         {
             self.member.wakeups.host.notify_one();
         }
@@ -320,7 +327,10 @@ is_paused: self.member.paused_until_ms().is_some(),
         let mut failures = Vec::new();
         for effect in effects {
             let outcome = match effect {
-                Effect::PushVipConfig(config) => self.push_config(state, &config).await.map_err(|error| problem(&self.member.cluster.record.host_name, &error)),
+                Effect::PushVipConfig(config) => self
+                    .push_config(state, &config)
+                    .await
+                    .map_err(|error| problem(&self.member.cluster.record.host_name, &error)),
                 effect => self.executor.execute(effect).await,
             };
             if let Err(problem) = outcome {

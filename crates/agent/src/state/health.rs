@@ -153,7 +153,9 @@ impl HealthView {
                 let known = heard
                     .get(&observed.host_id)
                     .map(|known| &*known.observation);
-                if !silent_nodes(known).eq(silent_nodes(Some(&observation))) || (observation.is_stalled() && !known.is_some_and(Observation::is_stalled)) {
+                if !silent_nodes(known).eq(silent_nodes(Some(&observation)))
+                    || (observation.is_stalled() && !known.is_some_and(Observation::is_stalled))
+                {
                     self.reassess.notify_one();
                 }
                 let entry = Heard {

@@ -203,7 +203,8 @@ mod tests {
         for (level, start) in [
             (1, b"{\"version\":2,"),
             (2, b"{\"version\":3,"),
-            (3, b"{\"version\":4,"), (4, b"{\"version\":5,"),
+            (3, b"{\"version\":4,"),
+            (4, b"{\"version\":5,"),
         ] {
             let command = Command::RaiseFeatureLevel {
                 level,

@@ -134,8 +134,18 @@ impl VipClient {
             epoch: lease.epoch,
             fence: lease.fence,
             ready: lease.ready,
-busy: status.backends.iter().filter(|backend| backend.busy).map(|backend| backend.host.clone()).collect(),
-reset_at_ms: status.backends.iter().filter_map(|backend| Some(backend.last_reset.as_ref()?.at_monotonic_ms)).max().unwrap_or(0),
+            busy: status
+                .backends
+                .iter()
+                .filter(|backend| backend.busy)
+                .map(|backend| backend.host.clone())
+                .collect(),
+            reset_at_ms: status
+                .backends
+                .iter()
+                .filter_map(|backend| Some(backend.last_reset.as_ref()?.at_monotonic_ms))
+                .max()
+                .unwrap_or(0),
             draining: status
                 .backends
                 .iter()
@@ -236,7 +246,9 @@ reset_at_ms: status.backends.iter().filter_map(|backend| Some(backend.last_reset
 
 fn stopped(fence: &v1::VipFence) -> Vec<ComponentName> {
     let stopped = fence.processes.iter().filter(|status| status.stopped);
-    stopped.filter_map(|status| ComponentName::parse(&status.process.as_ref()?.component)).collect()
+    stopped
+        .filter_map(|status| ComponentName::parse(&status.process.as_ref()?.component))
+        .collect()
 }
 
 /// The processes for which khavip has armed the fence. Entries with an unknown component name are ignored.
@@ -334,7 +346,8 @@ pub(crate) fn request(
                     address: backend.address.to_string(),
                     weight: backend.weight.into(),
                     draining: backend.draining,
-                    evicted: backend.evicted, spared: backend.spared,
+                    evicted: backend.evicted,
+                    spared: backend.spared,
                 })
                 .collect(),
             proxy_protocol: config.proxy_protocol,
@@ -349,7 +362,11 @@ pub(crate) fn request(
             .fenced
             .iter()
             .map(|process| {
-                let order = config.fence_orders.get(&process.name).copied().unwrap_or_default();
+                let order = config
+                    .fence_orders
+                    .get(&process.name)
+                    .copied()
+                    .unwrap_or_default();
                 v1::VipFenced {
                     component: process.name.to_string(),
                     pid: process.pid,

@@ -201,7 +201,10 @@ mod tests {
     fn a_renewal_advances_the_time_whatever_the_clock_says() {
         let before = lease("cp1_4a", &[]);
         for (wall_s, time) in [(0, "[08, 0a]"), (9, "[08, 0a]"), (32, "[08, 20]")] {
-            let wanted = LeaderLease { renewed: time.to_owned(), ..read(&before).unwrap() };
+            let wanted = LeaderLease {
+                renewed: time.to_owned(),
+                ..read(&before).unwrap()
+            };
             assert_eq!(read(&renewed(&before, wall_s).unwrap()), Some(wanted));
         }
     }

@@ -59,7 +59,8 @@ impl Permit {
 
     /// The event of the completed action.
     pub fn into_event(self, at_ms: i64, host: &str, message: impl Into<String>) -> Event {
-        self.action.event(at_ms, host, message.into(), self.evidence)
+        self.action
+            .event(at_ms, host, message.into(), self.evidence)
     }
 }
 
@@ -70,7 +71,12 @@ impl Action {
         Event {
             cause: evidence,
             action: rule.name.to_owned(),
-            ..Event::new(at_ms, host, rule.event.unwrap_or(event::AUTOMATION), message)
+            ..Event::new(
+                at_ms,
+                host,
+                rule.event.unwrap_or(event::AUTOMATION),
+                message,
+            )
         }
     }
 }
@@ -86,7 +92,12 @@ impl Limit {
     }
 
     fn admits(self, attempts_ms: &[u64], now_ms: u64) -> bool {
-        let within = |s: u64| attempts_ms.iter().filter(|at_ms| now_ms.abs_diff(**at_ms) < s * 1_000).count();
+        let within = |s: u64| {
+            attempts_ms
+                .iter()
+                .filter(|at_ms| now_ms.abs_diff(**at_ms) < s * 1_000)
+                .count()
+        };
         match self {
             Self::None | Self::Own(_) => true,
             Self::Every(s) => within(s) == 0,
@@ -111,35 +122,60 @@ pub struct Gate {
 
 impl Gate {
     /// Counts an attempt, unless a switch, the pause or the limit forbids it. `evidence` is the measurement that calls for the action.
-    pub fn permit(&mut self, policy: &Policy, action: Action, subject: &str, evidence: &str, now_ms: u64) -> Result<Permit, Refusal> {
+    pub fn permit(
+        &mut self,
+        policy: &Policy,
+        action: Action,
+        subject: &str,
+        evidence: &str,
+        now_ms: u64,
+    ) -> Result<Permit, Refusal> {
         let (limit, key) = (action.rule().limit, (action, subject.to_owned()));
         let (subject, evidence) = (subject.to_owned(), evidence.to_owned());
-        self.held.retain(|known, (_, at_ms)| *known != key && now_ms.abs_diff(*at_ms) < HELD_MS);
+        self.held
+            .retain(|known, (_, at_ms)| *known != key && now_ms.abs_diff(*at_ms) < HELD_MS);
         let subjects = self.attempts_ms.entry(action).or_default();
-        subjects.retain(|_, attempts| attempts.last().is_some_and(|at_ms| now_ms.abs_diff(*at_ms) < limit.memory_ms()));
+        subjects.retain(|_, attempts| {
+            attempts
+                .last()
+                .is_some_and(|at_ms| now_ms.abs_diff(*at_ms) < limit.memory_ms())
+        });
         let attempts = subjects.entry(subject.clone()).or_default();
         let over_limit = (!limit.admits(attempts, now_ms)).then_some(Refusal::Limit);
         if let Some(refusal) = policy.refusal(action).or(over_limit) {
-            let held = HeldBack { action: action.rule().name.to_owned(), subject, evidence, reason: refusal.name().to_owned() };
+            let held = HeldBack {
+                action: action.rule().name.to_owned(),
+                subject,
+                evidence,
+                reason: refusal.name().to_owned(),
+            };
             self.held.insert(key, (held, now_ms));
             return Err(refusal);
         }
         attempts.drain(..attempts.len().saturating_sub(ATTEMPTS_MAX - 1));
         attempts.push(now_ms);
-        Ok(Permit { action, subject, evidence })
+        Ok(Permit {
+            action,
+            subject,
+            evidence,
+        })
     }
 
     /// Counts the wait from now, for an attempt that may have taken seconds.
     pub fn finished(&mut self, permit: &Permit, now_ms: u64) {
         let subjects = self.attempts_ms.get_mut(&permit.action);
-        if let Some(at_ms) = subjects.and_then(|subjects| subjects.get_mut(&permit.subject)?.last_mut()) {
+        if let Some(at_ms) =
+            subjects.and_then(|subjects| subjects.get_mut(&permit.subject)?.last_mut())
+        {
             *at_ms = now_ms;
         }
     }
 
     pub fn held_back(&self, now_ms: u64) -> Vec<HeldBack> {
         let held = self.held.values();
-        held.filter(|(_, at_ms)| now_ms.abs_diff(*at_ms) < HELD_MS).map(|(held, _)| held.clone()).collect()
+        held.filter(|(_, at_ms)| now_ms.abs_diff(*at_ms) < HELD_MS)
+            .map(|(held, _)| held.clone())
+            .collect()
     }
 }
 
@@ -149,29 +185,49 @@ mod tests {
     use crate::automation::{Class, InPause, Switch};
 
     fn admitted(gate: &mut Gate, action: Action, seconds: std::ops::Range<u64>) -> Vec<u64> {
-        seconds.filter(|s| gate.permit(&Policy::default(), action, "cp1", "", s * 1_000).is_ok()).collect()
+        seconds
+            .filter(|s| {
+                gate.permit(&Policy::default(), action, "cp1", "", s * 1_000)
+                    .is_ok()
+            })
+            .collect()
     }
 
     #[test]
     fn a_wait_doubles_up_to_a_minute_and_starts_over() {
         let gate = &mut Gate::default();
-        assert_eq!(admitted(gate, Action::MoveVip, 0..200), [0, 2, 6, 14, 30, 62, 126, 190]);
+        assert_eq!(
+            admitted(gate, Action::MoveVip, 0..200),
+            [0, 2, 6, 14, 30, 62, 126, 190]
+        );
         assert_eq!(admitted(gate, Action::MoveVip, 400..404), [400, 402]);
     }
 
     #[test]
     fn a_count_survives_being_stored() {
         let mut gate = Gate::default();
-        assert_eq!(admitted(&mut gate, Action::RebuildContainerd, 0..9), [0, 1, 2]);
+        assert_eq!(
+            admitted(&mut gate, Action::RebuildContainerd, 0..9),
+            [0, 1, 2]
+        );
         let mut read = serde_json::from_str(&serde_json::to_string(&gate).unwrap()).unwrap();
-        assert_eq!(admitted(&mut read, Action::RebuildContainerd, 9..3_601), [3_600]);
+        assert_eq!(
+            admitted(&mut read, Action::RebuildContainerd, 9..3_601),
+            [3_600]
+        );
     }
 
     #[test]
     fn a_refusal_is_shown_and_uses_no_attempt() {
         let mut gate = Gate::default();
-        let paused = Policy { is_paused: true, ..Policy::default() };
-        assert_eq!(gate.permit(&paused, Action::MoveVip, "cp1", "slow", 0), Err(Refusal::Paused));
+        let paused = Policy {
+            is_paused: true,
+            ..Policy::default()
+        };
+        assert_eq!(
+            gate.permit(&paused, Action::MoveVip, "cp1", "slow", 0),
+            Err(Refusal::Paused)
+        );
         assert_eq!(gate.held_back(0)[0].evidence, "slow");
         assert_eq!(gate.held_back(HELD_MS), []);
         assert_eq!(admitted(&mut gate, Action::MoveVip, 0..1), [0]);
@@ -181,10 +237,17 @@ mod tests {
     #[test]
     fn nothing_stops_a_safety_action_and_every_destruction_has_a_limit() {
         for rule in Action::ALL.iter().map(|action| action.rule()) {
-            let is_unconditional = (rule.in_pause, rule.switch) == (InPause::Continues, Switch::None);
+            let is_unconditional =
+                (rule.in_pause, rule.switch) == (InPause::Continues, Switch::None);
             assert!(rule.class != Class::Safety || is_unconditional, "{rule:?}");
-            assert!(rule.class != Class::Destroy || rule.limit != Limit::None, "{rule:?}");
-            assert!(rule.in_pause == InPause::Continues || rule.event.is_some(), "{rule:?}");
+            assert!(
+                rule.class != Class::Destroy || rule.limit != Limit::None,
+                "{rule:?}"
+            );
+            assert!(
+                rule.in_pause == InPause::Continues || rule.event.is_some(),
+                "{rule:?}"
+            );
         }
     }
 }

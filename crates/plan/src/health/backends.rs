@@ -57,14 +57,26 @@ pub struct Backends {
 
 impl Backends {
     /// `permit` asks the gate, with the host and the evidence.
-    pub fn decide(&mut self, cx: &BackendsCx<'_>, mut permit: impl FnMut(Action, &str, &str) -> bool) -> Treatment {
+    pub fn decide(
+        &mut self,
+        cx: &BackendsCx<'_>,
+        mut permit: impl FnMut(Action, &str, &str) -> bool,
+    ) -> Treatment {
         let (health, state) = (cx.health, cx.state);
         self.remember(cx);
-        let mut treatment = Treatment { avoided: health.avoided(state, cx.own_id), spared: BTreeSet::new() };
+        let mut treatment = Treatment {
+            avoided: health.avoided(state, cx.own_id),
+            spared: BTreeSet::new(),
+        };
         let evicted = std::mem::take(&mut self.evicted);
-        for host in state.hosts.values().filter(|host| host.role == Role::ControlPlane) {
+        for host in state
+            .hosts
+            .values()
+            .filter(|host| host.role == Role::ControlPlane)
+        {
             if let Some(how @ Avoided::Evicted) = treatment.avoided.get_mut(&host.id) {
-                let why = host_text(health, state, host.id).unwrap_or_else(|| format!("{} is behind a bad link", host.name));
+                let why = host_text(health, state, host.id)
+                    .unwrap_or_else(|| format!("{} is behind a bad link", host.name));
                 let is_repeat = has_slow_server(health, host.id) && self.blamed != Some(host.id);
                 let continues = evicted.contains(&host.id) && !health.is_paused;
                 if continues || (!is_repeat && permit(Action::EvictBackend, &host.name, &why)) {
@@ -82,8 +94,13 @@ impl Backends {
 
     fn remember(&mut self, cx: &BackendsCx<'_>) {
         let (health, now_ms) = (cx.health, cx.now_ms);
-        let links = health.observation(cx.own_id).into_iter().flat_map(|own| &own.links);
-        let lost = links.filter(|(id, link)| cx.silent.contains(id) && link.timing.failing_ms >= FAILING_MS / 2);
+        let links = health
+            .observation(cx.own_id)
+            .into_iter()
+            .flat_map(|own| &own.links);
+        let lost = links.filter(|(id, link)| {
+            cx.silent.contains(id) && link.timing.failing_ms >= FAILING_MS / 2
+        });
         if 2 * lost.count() >= cx.state.hosts.len() {
             self.recovering_until_ms = now_ms + RECOVERY_MS;
         }
@@ -95,7 +112,10 @@ impl Backends {
             .map(|host| (host.host_id, since_ms(host.host_id)))
             .collect();
         let slow: Vec<u64> = hosts()
-            .filter(|host| has_slow_server(health, host.host_id) || (has_leader(host) && is_unready(health, host)))
+            .filter(|host| {
+                has_slow_server(health, host.host_id)
+                    || (has_leader(host) && is_unready(health, host))
+            })
             .map(|host| host.host_id)
             .collect();
         self.blamed = match slow[..] {
@@ -107,7 +127,12 @@ impl Backends {
         }
     }
 
-    fn spares(&self, cx: &BackendsCx<'_>, host: &Host, permit: &mut impl FnMut(Action, &str, &str) -> bool) -> bool {
+    fn spares(
+        &self,
+        cx: &BackendsCx<'_>,
+        host: &Host,
+        permit: &mut impl FnMut(Action, &str, &str) -> bool,
+    ) -> bool {
         let (health, is_silent) = (cx.health, cx.silent.contains(&host.id));
         // Without a measurement, the balancer decides alone. A pause does not stop the failover from a dead host.
         let Some(found) = health.observation(host.id) else {
@@ -140,8 +165,9 @@ fn has_slow_server(health: &Health, host_id: u64) -> bool {
 }
 
 fn is_unready(health: &Health, host: &Observation) -> bool {
-    host.api.is_some_and(|api| api.failing_ms >= UNREADY_MS)
-        && !(host.starting || host.is_stalled())
-        && !health.overloaded.contains_key(&host.host_id)
-        && !is_loaded(&health.observations, host)
+    let is_explained = host.starting
+        || host.is_stalled()
+        || health.overloaded.contains_key(&host.host_id)
+        || is_loaded(&health.observations, host);
+    !is_explained && host.api.is_some_and(|api| api.failing_ms >= UNREADY_MS)
 }

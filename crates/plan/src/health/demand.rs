@@ -24,16 +24,25 @@ pub struct Meter(VecDeque<(u64, Activity)>);
 impl Meter {
     pub fn read(&mut self, now: Activity, now_ms: u64) -> Demand {
         // The counters of a new process start over.
-        self.0.retain(|(at_ms, then)| now_ms - at_ms <= WINDOW_MS && then.cpu_ms <= now.cpu_ms && then.bytes <= now.bytes);
+        self.0.retain(|(at_ms, then)| {
+            now_ms - at_ms <= WINDOW_MS && then.cpu_ms <= now.cpu_ms && then.bytes <= now.bytes
+        });
         self.0.push_back((now_ms, now));
         let (first_ms, first) = self.0[0];
         let per_s = |amount: u64| (amount * 1_000).checked_div(now_ms - first_ms).unwrap_or(0);
         // CPU time alone is too coarse for half a second.
-        let stalled_ms = if now.bytes > 0 { STALLED_MS } else { WINDOW_MS / 2 };
+        let stalled_ms = if now.bytes > 0 {
+            STALLED_MS
+        } else {
+            WINDOW_MS / 2
+        };
         Demand {
             cpu_ms_per_s: per_s(now.cpu_ms - first.cpu_ms),
             bytes_per_s: per_s(now.bytes - first.bytes),
-            is_stalled: self.0.iter().any(|(at_ms, then)| *then == now && now_ms - at_ms >= stalled_ms),
+            is_stalled: self
+                .0
+                .iter()
+                .any(|(at_ms, then)| *then == now && now_ms - at_ms >= stalled_ms),
         }
     }
 }
@@ -41,18 +50,30 @@ impl Meter {
 /// The figures of an API server, whether or not it is overloaded.
 pub(super) fn figures(host: &Observation) -> Option<Overload> {
     let api = host.api?;
-    Some(Overload { check_ms: api.failing_ms.max((api.median_us / 1_000).into()), demand: host.demand? })
+    Some(Overload {
+        check_ms: api.failing_ms.max((api.median_us / 1_000).into()),
+        demand: host.demand?,
+    })
 }
 
 /// Whether the host's API server has enough to do to explain any slowness.
 pub(super) fn is_loaded(all: &Observations, host: &Observation) -> bool {
     let others = || {
-        let others = all.values().filter(|(other, _)| other.host_id != host.host_id);
+        let others = all
+            .values()
+            .filter(|(other, _)| other.host_id != host.host_id);
         others.filter_map(|(other, _)| figures(other))
     };
-    let exceeds = |(cpu, bytes)| host.demand.is_some_and(|own| own.cpu_ms_per_s >= cpu || own.bytes_per_s >= bytes);
-    others().any(|Overload { demand, .. }| exceeds((2 * demand.cpu_ms_per_s + MARGIN.0, 2 * demand.bytes_per_s + MARGIN.1)))
-        || (exceeds(HEAVY) && others().all(|other| other.check_ms >= SLOW_MS))
+    let exceeds = |(cpu, bytes)| {
+        host.demand
+            .is_some_and(|own| own.cpu_ms_per_s >= cpu || own.bytes_per_s >= bytes)
+    };
+    others().any(|Overload { demand, .. }| {
+        exceeds((
+            2 * demand.cpu_ms_per_s + MARGIN.0,
+            2 * demand.bytes_per_s + MARGIN.1,
+        ))
+    }) || (exceeds(HEAVY) && others().all(|other| other.check_ms >= SLOW_MS))
 }
 
 /// Whether that load also explains late timers on the host.
@@ -63,7 +84,13 @@ pub(super) fn loads_host(all: &Observations, host: &Observation) -> bool {
 /// A server that is starting, or waits for etcd, is slow for another reason.
 pub(super) fn overload(all: &Observations, host: &Observation) -> Option<Overload> {
     let has_etcd = host.etcd.is_some_and(|etcd| etcd.has_leader);
-    figures(host).filter(|own| own.check_ms >= SLOW_MS && has_etcd && !host.starting && !host.is_stalled() && is_loaded(all, host))
+    figures(host).filter(|own| {
+        own.check_ms >= SLOW_MS
+            && has_etcd
+            && !host.starting
+            && !host.is_stalled()
+            && is_loaded(all, host)
+    })
 }
 
 #[cfg(test)]

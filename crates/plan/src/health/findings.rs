@@ -83,10 +83,13 @@ pub(super) fn is_present(all: &Observations, host_id: u64) -> bool {
         return false;
     };
     let recent = all.values().filter(|(_, age_ms)| *age_ms < UNHEARD_MS.0);
-    let mut links = recent.filter_map(|(other, age_ms)| Some((other.links.get(&host_id)?, *age_ms)));
+    let mut links =
+        recent.filter_map(|(other, age_ms)| Some((other.links.get(&host_id)?, *age_ms)));
     *age_ms < UNHEARD_MS.0
         || links.any(|(link, age_ms)| {
-            let hears = link.lease_silent_ms.is_some_and(|ms| ms + age_ms < UNHEARD_MS.1);
+            let hears = link
+                .lease_silent_ms
+                .is_some_and(|ms| ms + age_ms < UNHEARD_MS.1);
             hears || link.small_pass || link.timing.failing_ms < IN_FLIGHT_MS
         })
 }

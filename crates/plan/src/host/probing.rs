@@ -10,8 +10,8 @@
 //!
 //! If the readiness probe covers everything that the liveness probe checks, its success counts for both.
 
-use khactl_model::facts::ProbeFact;
 use khactl_model::component::ComponentName;
+use khactl_model::facts::ProbeFact;
 use khactl_model::spec::{ProbeAction, ProbeSpec, Probes};
 
 /// The probe interval until the first success, regardless of the period, because it determines how soon the control plane serves.
@@ -160,7 +160,9 @@ impl Probing {
             history.failures = history.failures.saturating_add(1);
         }
         let history = *history;
-        let was_busy = history.sent_ms.is_some_and(|sent_ms| now_ms >= sent_ms + u64::from(BUSY_TIMEOUT_MS));
+        let was_busy = history
+            .sent_ms
+            .is_some_and(|sent_ms| now_ms >= sent_ms + u64::from(BUSY_TIMEOUT_MS));
         let Some(spec) = self.spec(kind).cloned() else {
             return;
         };
@@ -179,7 +181,9 @@ impl Probing {
                 self.doubted = None;
             }
             (ProbeKind::Liveness, Err(why)) => {
-                let is_spared = was_busy && spec.timeout_ms < BUSY_TIMEOUT_MS && history.failures < BUSY_FAILURES;
+                let is_spared = was_busy
+                    && spec.timeout_ms < BUSY_TIMEOUT_MS
+                    && history.failures < BUSY_FAILURES;
                 if history.failures >= spec.failure_threshold && !is_spared {
                     if history.passed || self.trusts_liveness() {
                         let times =

@@ -78,7 +78,9 @@ pub(crate) fn keep_fenced(cx: &Cx<'_>, spec: ProcessSpec) -> Plan {
     // A stopped process answers neither probes nor SIGTERM. khavip resumes or kills it within its `renewDeadline`.
     let vip = cx.facts.vip.as_ref();
     if cx.runs(spec.name) && vip.is_some_and(|vip| vip.stopped_components.contains(&spec.name)) {
-        return Plan::only(Status::starting("it is paused, because this host lost contact with a majority"));
+        return Plan::only(Status::starting(
+            "it is paused, because this host lost contact with a majority",
+        ));
     }
     let killed = cx.process(spec.name).is_some_and(|process| {
         let exit = process.exit.as_ref();
@@ -265,7 +267,11 @@ pub(crate) fn stop_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -
         grace_ms: HUNG_GRACE_MS,
         why: why.to_owned(),
     };
-    let next = if cx.facts.is_paused { "is not restarted while the automation is paused" } else { "is being restarted" };
+    let next = if cx.facts.is_paused {
+        "is not restarted while the automation is paused"
+    } else {
+        "is being restarted"
+    };
     let mut plan = Plan::with(
         Status::starting(format!("it is unresponsive and {next}: {why}")),
         effect,

@@ -78,7 +78,9 @@ impl Examined {
             codes::SERVICE_UNREACHABLE | codes::VIP_UNREACHABLE => after(SERVICES_MS),
             codes::OIDC_ISSUER_UNREACHABLE => after(ISSUERS_MS),
             codes::DRAIN_BLOCKED | codes::DRAIN_POD_TERMINATING => after(DRAIN_MS),
-            codes::NODE_FENCE_PODS_STUCK | codes::NODE_FENCE_COMMAND_FAILED | codes::NODE_FENCE_AT_LIMIT => after(PROBES_MS),
+            codes::NODE_FENCE_PODS_STUCK
+            | codes::NODE_FENCE_COMMAND_FAILED
+            | codes::NODE_FENCE_AT_LIMIT => after(PROBES_MS),
             codes::NODE_FENCE_ACTIVE => self.loops.contains("fences"),
             codes::HOST_NOT_REPAIRED => after(DAMAGE_MS),
             codes::OPERATION_STALLED if self.unrecorded_rollout => {

@@ -12,7 +12,12 @@ use world::{CLIENTS, END_MS, Mode, Outcome, Situation, Trouble, simulate};
 const ONE_FAILOVER: usize = 3 * CLIENTS;
 
 fn only(trouble: Trouble) -> Situation {
-    Situation { trouble, host: 0, has_dead_host: false, has_rollout: false }
+    Situation {
+        trouble,
+        host: 0,
+        has_dead_host: false,
+        has_rollout: false,
+    }
 }
 
 /// The outcome, unless it breaks the rule.
@@ -29,9 +34,16 @@ fn judge(situation: Situation, mode: Mode) -> Result<Outcome, String> {
 
 #[test]
 fn an_overload_is_reported_and_nothing_is_done() {
-    for trouble in [Trouble::Greedy(80), Trouble::Greedy(900), Trouble::Herd(400)] {
+    for trouble in [
+        Trouble::Greedy(80),
+        Trouble::Greedy(900),
+        Trouble::Herd(400),
+    ] {
         let outcome = judge(only(trouble), Mode::On).unwrap();
-        assert!(outcome.actions.is_empty() && outcome.is_overloaded, "{trouble:?}: {outcome:?}");
+        assert!(
+            outcome.actions.is_empty() && outcome.is_overloaded,
+            "{trouble:?}: {outcome:?}"
+        );
     }
 }
 
@@ -39,8 +51,14 @@ fn an_overload_is_reported_and_nothing_is_done() {
 #[test]
 fn without_the_measurement_of_progress_an_overload_cascades() {
     let greedy = only(Trouble::Greedy(400));
-    assert!(judge(greedy, Mode::Blind).unwrap_err().starts_with("the actions do not end"));
-    assert!(simulate(greedy, Mode::Blind).served + ONE_FAILOVER < simulate(greedy, Mode::Paused).served);
+    assert!(
+        judge(greedy, Mode::Blind)
+            .unwrap_err()
+            .starts_with("the actions do not end")
+    );
+    assert!(
+        simulate(greedy, Mode::Blind).served + ONE_FAILOVER < simulate(greedy, Mode::Paused).served
+    );
     assert!(simulate(only(Trouble::Herd(400)), Mode::Blind).count("kill") > 0);
 }
 
@@ -48,16 +66,30 @@ fn without_the_measurement_of_progress_an_overload_cascades() {
 fn a_wrong_measurement_of_the_demand_costs_one_reset() {
     for weight in [80, 400, 900] {
         let outcome = simulate(only(Trouble::Greedy(weight)), Mode::EqualDemand);
-        assert_eq!((outcome.actions.len(), outcome.count("reset")), (1, 1), "{outcome:?}");
+        assert_eq!(
+            (outcome.actions.len(), outcome.count("reset")),
+            (1, 1),
+            "{outcome:?}"
+        );
     }
 }
 
 #[test]
 fn a_broken_server_loses_its_clients_once_and_keeps_the_roles() {
     for (trouble, kills) in [(Trouble::Slower(40), 0), (Trouble::Frozen(END_MS), 1)] {
-        let (own, paused) = (simulate(only(trouble), Mode::On), simulate(only(trouble), Mode::Paused));
-        assert_eq!(["reset", "kill", "move"].map(|kind| own.count(kind)), [1, kills, 0], "{own:?}");
-        assert!(paused.actions.is_empty() && own.served > paused.served + ONE_FAILOVER, "{own:?}, {paused:?}");
+        let (own, paused) = (
+            simulate(only(trouble), Mode::On),
+            simulate(only(trouble), Mode::Paused),
+        );
+        assert_eq!(
+            ["reset", "kill", "move"].map(|kind| own.count(kind)),
+            [1, kills, 0],
+            "{own:?}"
+        );
+        assert!(
+            paused.actions.is_empty() && own.served > paused.served + ONE_FAILOVER,
+            "{own:?}, {paused:?}"
+        );
     }
 }
 
@@ -65,15 +97,28 @@ fn a_broken_server_loses_its_clients_once_and_keeps_the_roles() {
 fn a_short_interruption_of_all_hosts_causes_no_action_and_blames_no_link() {
     for ms in [500, 1_500, 2_000, 3_000, 5_000] {
         let outcome = simulate(only(Trouble::Interruption(ms)), Mode::On);
-        assert!(outcome.actions.is_empty() && !outcome.has_blamed_link, "{ms}: {outcome:?}");
+        assert!(
+            outcome.actions.is_empty() && !outcome.has_blamed_link,
+            "{ms}: {outcome:?}"
+        );
     }
 }
 
 #[test]
 fn a_change_of_arguments_gets_through_an_overload() {
     for trouble in [Trouble::Greedy(400), Trouble::Herd(300)] {
-        let outcome = simulate(Situation { has_rollout: true, ..only(trouble) }, Mode::On);
-        assert_eq!((outcome.starts, outcome.count("kill")), (3, 0), "{trouble:?}: {outcome:?}");
+        let outcome = simulate(
+            Situation {
+                has_rollout: true,
+                ..only(trouble)
+            },
+            Mode::On,
+        );
+        assert_eq!(
+            (outcome.starts, outcome.count("kill")),
+            (3, 0),
+            "{trouble:?}: {outcome:?}"
+        );
     }
 }
 

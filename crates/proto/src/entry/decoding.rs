@@ -149,7 +149,8 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
         Wire::FinishRemoval(r) => Command::FinishRemoval { host_id: r.host_id },
         Wire::RaiseFeatureLevel(r)
         | Wire::RaiseBeyondLevelOne(r)
-        | Wire::RaiseBeyondLevelTwo(r) | Wire::RaiseBeyondLevelThree(r) => Command::RaiseFeatureLevel {
+        | Wire::RaiseBeyondLevelTwo(r)
+        | Wire::RaiseBeyondLevelThree(r) => Command::RaiseFeatureLevel {
             level: r.level,
             host_ids: r.host_ids,
         },

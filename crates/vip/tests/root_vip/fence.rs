@@ -30,7 +30,8 @@ impl Component {
         v1::VipFenced {
             component: self.name.to_owned(),
             pid,
-            start_ticks: ProcessStat::of(pid).expect("runs").start_ticks, ..v1::VipFenced::default()
+            start_ticks: ProcessStat::of(pid).expect("runs").start_ticks,
+            ..v1::VipFenced::default()
         }
     }
 

@@ -66,10 +66,12 @@ impl Observer {
         let server = agent
             .processes
             .facts()
-            .remove(&ComponentName::KubeApiserver).filter(|server| server.running);
-        let activity = server.as_ref().and_then(|server| khactl_host::activity::of(server.pid));
-        let server_ms = server
-            .map(|server| now_ms.saturating_sub(server.started_at_ms));
+            .remove(&ComponentName::KubeApiserver)
+            .filter(|server| server.running);
+        let activity = server
+            .as_ref()
+            .and_then(|server| khactl_host::activity::of(server.pid));
+        let server_ms = server.map(|server| now_ms.saturating_sub(server.started_at_ms));
         let is_healthy = own
             .and_then(|own| backend(spec, &vip, own))
             .is_some_and(|(healthy, _)| healthy);
@@ -80,7 +82,13 @@ impl Observer {
         if member.cluster.own_load.is_active() || (1..OPERATION_MS).contains(&operation_ms) {
             self.busy_until_ms = now_ms + BUSY_AFTER_MS;
         }
-        let is_full = member.views.host.borrow().report.as_ref().is_some_and(|report| report.full);
+        let is_full = member
+            .views
+            .host
+            .borrow()
+            .report
+            .as_ref()
+            .is_some_and(|report| report.full);
         let mut suspect_data = suspects(member);
         // etcd's alarm does not say which member is right, so all are in doubt until they are compared.
         if suspect_data.is_empty() && etcd.as_ref().is_some_and(|etcd| etcd.has_alarm(CORRUPT)) {

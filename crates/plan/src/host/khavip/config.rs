@@ -48,7 +48,8 @@ pub fn vip_config(cx: &Cx<'_>) -> VipConfig {
             half_open: spec.balancer.limits.half_open,
             half_open_ms: spec.balancer.limits.half_open_ms,
         },
-        fenced: fenced(cx), fence_orders: cx.facts.fence_orders.clone(),
+        fenced: fenced(cx),
+        fence_orders: cx.facts.fence_orders.clone(),
         on_acquire: spec.vip.on_acquire.clone(),
         keys_revision: cx.state.keys.revision,
     }
@@ -106,7 +107,8 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
                     address: *address,
                     weight: host.map_or(1, |host| weight(cx, &host.name)),
                     draining: avoided.is_some(),
-                    evicted: avoided == Some(&Avoided::Evicted), spared: cx.facts.is_paused,
+                    evicted: avoided == Some(&Avoided::Evicted),
+                    spared: cx.facts.is_paused,
                 }
             })
             .collect();
@@ -127,7 +129,8 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
                 || cx.state.is_drained(host.id)
                 || cx.facts.unready.contains(&host.id)
                 || cx.facts.avoided.contains_key(&host.id),
-            evicted: cx.facts.avoided.get(&host.id) == Some(&Avoided::Evicted), spared: cx.facts.spared.contains(&host.id),
+            evicted: cx.facts.avoided.get(&host.id) == Some(&Avoided::Evicted),
+            spared: cx.facts.spared.contains(&host.id),
         })
         .collect()
 }

@@ -57,7 +57,11 @@ impl Server {
             let limit_ms = busy_ms.unwrap_or(self.probing.spec(kind).unwrap().timeout_ms);
             let took_ms = match self.condition {
                 Condition::Serving(ms) if now_ms >= sent_ms + ms => Some(ms),
-                Condition::Serving(_) | Condition::Frozen if now_ms < sent_ms + u64::from(limit_ms) => continue,
+                Condition::Serving(_) | Condition::Frozen
+                    if now_ms < sent_ms + u64::from(limit_ms) =>
+                {
+                    continue;
+                }
                 Condition::CutOff if kind != ProbeKind::Readiness => Some(1),
                 _ => None,
             };
@@ -65,7 +69,8 @@ impl Server {
                 self.readiness.succeed(u128::from(ms) * 1_000, now_ms);
             }
             self.probes_sent_ms.remove(&kind);
-            self.probing.answered(kind, now_ms, took_ms.map(drop).ok_or_else(String::new));
+            self.probing
+                .answered(kind, now_ms, took_ms.map(drop).ok_or_else(String::new));
         }
         while let Some((kind, _)) = self.probing.next().filter(|(_, due_ms)| *due_ms <= now_ms) {
             self.probing.asked(kind, now_ms);
@@ -82,7 +87,9 @@ impl Server {
             Condition::Serving(ms @ ..CHECK_MS) => (None, ms),
             Condition::Serving(_) | Condition::Frozen => (Some(Failure::Silent), CHECK_MS),
             // It caches its check of etcd.
-            Condition::CutOff if is_local => (self.probing.fact().failing.then_some(Failure::NotReady), 0),
+            Condition::CutOff if is_local => {
+                (self.probing.fact().failing.then_some(Failure::NotReady), 0)
+            }
             Condition::CutOff | Condition::Dead => (Some(Failure::Unreachable), CHECK_MS),
             Condition::Stopped => (Some(Failure::Broken), 0),
         };

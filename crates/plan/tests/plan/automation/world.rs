@@ -73,7 +73,10 @@ pub(super) struct Outcome {
 
 impl Outcome {
     pub(super) fn count(&self, kind: &str) -> usize {
-        self.actions.iter().filter(|(_, done)| *done == kind).count()
+        self.actions
+            .iter()
+            .filter(|(_, done)| *done == kind)
+            .count()
     }
 }
 
@@ -107,7 +110,8 @@ struct World {
 }
 
 pub(super) fn simulate(situation: Situation, mode: Mode) -> Outcome {
-    static FORMED: LazyLock<FakeCluster> = LazyLock::new(|| FakeCluster::at_level(SUPPORTED_LEVEL, 3));
+    static FORMED: LazyLock<FakeCluster> =
+        LazyLock::new(|| FakeCluster::at_level(SUPPORTED_LEVEL, 3));
     let mut cluster = FORMED.clone();
     cluster.pass(600_000);
     cluster.silent.extend(situation.has_dead_host.then_some(3));
@@ -115,8 +119,16 @@ pub(super) fn simulate(situation: Situation, mode: Mode) -> Outcome {
     let mut world = World {
         situation,
         mode,
-        servers: HOSTS.map(|(_, name)| Server::new(cluster.facts[name].processes[&KubeApiserver].started_at_ms, now_ms)),
-        clients: [Client { server: None, request_ms: now_ms + RECONNECT_MS }; CLIENTS],
+        servers: HOSTS.map(|(_, name)| {
+            Server::new(
+                cluster.facts[name].processes[&KubeApiserver].started_at_ms,
+                now_ms,
+            )
+        }),
+        clients: [Client {
+            server: None,
+            request_ms: now_ms + RECONNECT_MS,
+        }; CLIENTS],
         turn: 0,
         heard: BTreeMap::new(),
         assessor: Assessor::default(),
@@ -139,7 +151,9 @@ pub(super) fn simulate(situation: Situation, mode: Mode) -> Outcome {
         world.balance();
         world.run_clients();
         if situation.has_rollout && tick * TICK_MS == 2 * TROUBLE_MS {
-            let change = world.cluster.change_of_arguments("max-requests-inflight: '50'");
+            let change = world
+                .cluster
+                .change_of_arguments("max-requests-inflight: '50'");
             world.cluster.propose(change);
         }
         if (tick * TICK_MS).is_multiple_of(PLAN_MS) {
@@ -152,7 +166,10 @@ pub(super) fn simulate(situation: Situation, mode: Mode) -> Outcome {
 impl World {
     /// The trouble, once it has begun, and for how long it has lasted.
     fn trouble(&self) -> Option<(Trouble, u64)> {
-        Some((self.situation.trouble, self.now_ms.checked_sub(self.began_ms + TROUBLE_MS)?))
+        Some((
+            self.situation.trouble,
+            self.now_ms.checked_sub(self.began_ms + TROUBLE_MS)?,
+        ))
     }
 
     fn load(&self, server: usize) -> u64 {
@@ -161,7 +178,10 @@ impl World {
             Some((Trouble::Herd(weight), _)) if client < HOSTS.len() => weight,
             _ => 1,
         };
-        1 + (0..CLIENTS).filter(|client| self.clients[*client].server == Some(server)).map(weight).sum::<u64>()
+        1 + (0..CLIENTS)
+            .filter(|client| self.clients[*client].server == Some(server))
+            .map(weight)
+            .sum::<u64>()
     }
 
     fn run_servers(&mut self, tick: u64) {
@@ -175,10 +195,18 @@ impl World {
             let is_first_process = process.started_at_ms < self.began_ms;
             let condition = match self.trouble() {
                 _ if self.cluster.silent.contains(&id) => Condition::Dead,
-                _ if !process.running || self.now_ms < process.started_at_ms + STARTUP_MS => Condition::Stopped,
-                Some((Trouble::Frozen(ms), lasted_ms)) if is_hit && is_first_process && lasted_ms < ms => Condition::Frozen,
+                _ if !process.running || self.now_ms < process.started_at_ms + STARTUP_MS => {
+                    Condition::Stopped
+                }
+                Some((Trouble::Frozen(ms), lasted_ms))
+                    if is_hit && is_first_process && lasted_ms < ms =>
+                {
+                    Condition::Frozen
+                }
                 Some((Trouble::Interruption(ms), lasted_ms)) if lasted_ms < ms => Condition::CutOff,
-                Some((Trouble::Slower(factor), _)) if is_hit => Condition::Serving(10 * load * factor),
+                Some((Trouble::Slower(factor), _)) if is_hit => {
+                    Condition::Serving(10 * load * factor)
+                }
                 Some((Trouble::AllSlower(factor), _)) => Condition::Serving(10 * load * factor),
                 _ => Condition::Serving(10 * load),
             };
@@ -188,7 +216,11 @@ impl World {
             let server = &mut self.servers[index];
             server.condition = condition;
             if condition != Condition::Frozen {
-                let work = if self.mode == Mode::EqualDemand { 5 } else { load.min(100) };
+                let work = if self.mode == Mode::EqualDemand {
+                    5
+                } else {
+                    load.min(100)
+                };
                 server.activity.cpu_ms += 2 * work;
                 server.activity.bytes += 1_000 * work;
             }
@@ -203,7 +235,9 @@ impl World {
     fn down_ms(&self, to: u64, lag_ms: u64) -> u64 {
         match self.trouble() {
             _ if self.cluster.silent.contains(&to) => self.now_ms,
-            Some((Trouble::Interruption(ms), lasted_ms)) if lasted_ms < ms + lag_ms => lasted_ms + 1,
+            Some((Trouble::Interruption(ms), lasted_ms)) if lasted_ms < ms + lag_ms => {
+                lasted_ms + 1
+            }
             _ => 0,
         }
     }
@@ -213,7 +247,10 @@ impl World {
         let link = |to: u64| {
             let (silent_ms, failing_ms) = (self.down_ms(to, 0), self.down_ms(to, 1_250));
             let fact = LinkFact {
-                timing: Timing { failing_ms, ..Timing::default() },
+                timing: Timing {
+                    failing_ms,
+                    ..Timing::default()
+                },
                 small_pass: silent_ms < failing_ms,
                 lease_silent_ms: Some(silent_ms),
                 ..LinkFact::default()
@@ -226,12 +263,21 @@ impl World {
         Observation {
             host_id: id,
             made_ms: now_ms,
-            up: Uptimes { agent_ms: now_ms, khavip_ms: now_ms, etcd_ms: now_ms, ..Uptimes::default() },
+            up: Uptimes {
+                agent_ms: now_ms,
+                khavip_ms: now_ms,
+                etcd_ms: now_ms,
+                ..Uptimes::default()
+            },
             links,
             api: Some(server.readiness.timing(now_ms)),
             demand: (self.mode != Mode::Blind).then(|| server.meter.read(server.activity, now_ms)),
             starting: now_ms < server.started_ms + 30_000,
-            etcd: Some(EtcdFact { is_leader: has_leader && id == self.cluster.etcd_leader, has_leader, term: 1 }),
+            etcd: Some(EtcdFact {
+                is_leader: has_leader && id == self.cluster.etcd_leader,
+                has_leader,
+                term: 1,
+            }),
             runs_api: server.condition != Condition::Stopped,
             can_hold_vip: true,
             ..Observation::default()
@@ -246,24 +292,48 @@ impl World {
             }
         }
         let (state, spec, now_ms) = (&self.cluster.state, &self.cluster.spec, self.now_ms);
-        let heard = self.heard.iter().map(|(id, found)| (*id, (Arc::clone(found), now_ms - found.made_ms)));
+        let heard = self
+            .heard
+            .iter()
+            .map(|(id, found)| (*id, (Arc::clone(found), now_ms - found.made_ms)));
         self.health = self.assessor.assess(state, spec, heard.collect(), now_ms);
         self.health.is_paused = self.policy.is_paused;
         self.outcome.is_overloaded = !self.health.overloaded.is_empty();
         self.outcome.has_blamed_link |= !self.health.links.is_empty();
         let silent = (2..=3).filter(|id| self.down_ms(*id, 0) >= 700).collect();
-        let cx = BackendsCx { health: &self.health, state, own_id: 1, silent: &silent, now_ms };
-        self.treatment = self.backends.decide(&cx, |action, host, why| self.gate.permit(&self.policy, action, host, why, now_ms).is_ok());
-        let leader = self.health.next_leader(state, Traffic::Etcd, self.cluster.etcd_leader);
-        self.move_vip(self.health.next_holder(state, spec, self.holder).map(|next| next.to));
+        let cx = BackendsCx {
+            health: &self.health,
+            state,
+            own_id: 1,
+            silent: &silent,
+            now_ms,
+        };
+        self.treatment = self.backends.decide(&cx, |action, host, why| {
+            self.gate
+                .permit(&self.policy, action, host, why, now_ms)
+                .is_ok()
+        });
+        let leader = self
+            .health
+            .next_leader(state, Traffic::Etcd, self.cluster.etcd_leader);
+        self.move_vip(
+            self.health
+                .next_holder(state, spec, self.holder)
+                .map(|next| next.to),
+        );
         if let Some(next) = leader.filter(|_| self.acts(Action::MoveEtcdLeader, "move")) {
             self.cluster.etcd_leader = next.to;
         }
     }
 
     fn acts(&mut self, action: Action, kind: &'static str) -> bool {
-        let is_permitted = self.gate.permit(&self.policy, action, "", "", self.now_ms).is_ok();
-        self.outcome.actions.extend(is_permitted.then_some((self.now_ms - self.began_ms, kind)));
+        let is_permitted = self
+            .gate
+            .permit(&self.policy, action, "", "", self.now_ms)
+            .is_ok();
+        self.outcome
+            .actions
+            .extend(is_permitted.then_some((self.now_ms - self.began_ms, kind)));
         is_permitted
     }
 
@@ -277,8 +347,15 @@ impl World {
     /// Returns whether any client was connected.
     fn disconnect(&mut self, from: impl Fn(usize) -> bool) -> bool {
         let mut any = false;
-        for client in self.clients.iter_mut().filter(|client| client.server.is_some_and(&from)) {
-            *client = Client { server: None, request_ms: self.now_ms + RECONNECT_MS };
+        for client in self
+            .clients
+            .iter_mut()
+            .filter(|client| client.server.is_some_and(&from))
+        {
+            *client = Client {
+                server: None,
+                request_ms: self.now_ms + RECONNECT_MS,
+            };
             any = true;
         }
         any
@@ -286,18 +363,33 @@ impl World {
 
     fn is_available(&self, index: usize) -> bool {
         let (id, server) = (HOSTS[index].0, &self.servers[index]);
-        let drains = self.treatment.avoided.contains_key(&id) || self.cluster.state.is_drained(id) || server.probing.fact().failing;
+        let drains = self.treatment.avoided.contains_key(&id)
+            || self.cluster.state.is_drained(id)
+            || server.probing.fact().failing;
         server.health.is_healthy() && !drains
     }
 
     fn balance(&mut self) {
         for (index, (id, _)) in HOSTS.into_iter().enumerate() {
-            let peer = |other: usize| Peer { history: self.servers[other].history, is_healthy: self.servers[other].health.is_healthy(), is_local: other == 0 };
+            let peer = |other: usize| Peer {
+                history: self.servers[other].history,
+                is_healthy: self.servers[other].health.is_healthy(),
+                is_local: other == 0,
+            };
             let (server, others) = (&self.servers[index], [(index + 1) % 3, (index + 2) % 3]);
-            let reset = server.history.reset(self.treatment.spared.contains(&id), &others.map(peer), Duration::from_millis(self.now_ms));
-            let is_evicted = self.treatment.avoided.get(&id) == Some(&Avoided::Evicted) && others.iter().any(|other| self.is_available(*other));
-            if (is_evicted || (server.health.is_unhealthy() && reset.is_some())) && self.disconnect(|server| server == index) {
-                self.outcome.actions.push((self.now_ms - self.began_ms, "reset"));
+            let reset = server.history.reset(
+                self.treatment.spared.contains(&id),
+                &others.map(peer),
+                Duration::from_millis(self.now_ms),
+            );
+            let is_evicted = self.treatment.avoided.get(&id) == Some(&Avoided::Evicted)
+                && others.iter().any(|other| self.is_available(*other));
+            if (is_evicted || (server.health.is_unhealthy() && reset.is_some()))
+                && self.disconnect(|server| server == index)
+            {
+                self.outcome
+                    .actions
+                    .push((self.now_ms - self.began_ms, "reset"));
             }
         }
     }
@@ -313,7 +405,9 @@ impl World {
                 None if self.now_ms >= client.request_ms => {
                     let next = (self.turn..self.turn + 3)
                         .map(|server| server % 3)
-                        .filter(|server| matches!(self.servers[*server].condition, Condition::Serving(_)))
+                        .filter(|server| {
+                            matches!(self.servers[*server].condition, Condition::Serving(_))
+                        })
                         .min_by_key(|server| !self.is_available(*server));
                     self.turn = next.map_or(self.turn, |server| server + 1);
                     self.clients[index].server = next;
@@ -328,9 +422,16 @@ impl World {
         self.cluster.pass(PLAN_MS);
         let now = Duration::from_millis(self.now_ms);
         let servers = || HOSTS.iter().zip(&self.servers);
-        let backends: Vec<_> = servers().map(|((_, name), server)| ((*name).to_owned(), server.health.is_healthy())).collect();
+        let backends: Vec<_> = servers()
+            .map(|((_, name), server)| ((*name).to_owned(), server.health.is_healthy()))
+            .collect();
         let busy: Vec<_> = servers()
-            .filter(|((id, _), server)| server.health.is_unhealthy() && server.history.is_busy(self.treatment.spared.contains(id), now))
+            .filter(|((id, _), server)| {
+                server.health.is_unhealthy()
+                    && server
+                        .history
+                        .is_busy(self.treatment.spared.contains(id), now)
+            })
             .map(|((_, name), _)| (*name).to_owned())
             .collect();
         let mut reports = BTreeMap::new();
@@ -339,15 +440,22 @@ impl World {
                 continue;
             }
             let facts = self.cluster.facts.get_mut(name).unwrap();
-            facts.probes.insert(KubeApiserver, self.servers[index].probing.fact());
+            facts
+                .probes
+                .insert(KubeApiserver, self.servers[index].probing.fact());
             let vip = facts.vip.as_mut().unwrap();
             (vip.holder, vip.holding) = (Some(self.holder), self.holder == id);
             vip.fit = !busy.is_empty() || backends.iter().any(|(_, is_healthy)| *is_healthy);
             (vip.backends, vip.busy) = (backends.clone(), busy.clone());
             let plan = self.cluster.plan(name);
-            reports.insert(id, (self.cluster.report(self.cluster.host(name), &plan), 100));
+            reports.insert(
+                id,
+                (self.cluster.report(self.cluster.host(name), &plan), 100),
+            );
             for effect in plan.effects {
-                if !matches!(effect, Effect::StopHung { .. }) || self.acts(Action::RestartHung, "kill") {
+                if !matches!(effect, Effect::StopHung { .. })
+                    || self.acts(Action::RestartHung, "kill")
+                {
                     self.cluster.carry_out(name, &effect);
                 }
             }
@@ -358,8 +466,17 @@ impl World {
         }
         let (state, spec, health) = (&self.cluster.state, &self.cluster.spec, &self.health);
         self.fitness.observe(state, &reports, self.now_ms);
-        let wanted = place(&PlacementCx { spec, state, reports: &reports, fitness: &self.fitness, health, now_ms: self.now_ms });
-        let plan = self.cluster.with_reports(&reports, |cx| plan_cluster(&ClusterCx { health, ..*cx }));
+        let wanted = place(&PlacementCx {
+            spec,
+            state,
+            reports: &reports,
+            fitness: &self.fitness,
+            health,
+            now_ms: self.now_ms,
+        });
+        let plan = self
+            .cluster
+            .with_reports(&reports, |cx| plan_cluster(&ClusterCx { health, ..*cx }));
         self.move_vip(wanted.map(|wanted| wanted.to));
         for effect in plan.effects {
             self.cluster.carry_out("cp1", &effect);
