@@ -18,6 +18,11 @@ pub(crate) fn boot_ms() -> u64 {
     u64::try_from(khactl_sys::clock::boottime().as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The monotonic clock in milliseconds.
+pub(crate) fn monotonic_ms() -> u64 {
+    u64::try_from(monotonic().as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Wraps `message` in a gRPC request with a timeout.
 pub(crate) fn within<T>(timeout: Duration, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);

@@ -23,6 +23,9 @@ use crate::retry_history::RetryHistory;
 use crate::suspension::{OnClosed, Suspensions};
 use crate::task::BalancerTask;
 
+/// For how long the list of spared backends applies without a sign of life from its source.
+const SPARED_FOR: Duration = Duration::from_secs(10);
+
 /// The handle; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Balancer {
@@ -70,6 +73,8 @@ struct Current {
     no_replay: bool,
     proxy_protocol: bool,
     has_nodes: bool,
+    /// On CLOCK_MONOTONIC.
+    spared_until: Duration,
     allowed: Vec<Network>,
     /// The number of connections that the open file limit allows.
     descriptor_capacity: usize,
@@ -114,6 +119,11 @@ impl Balancer {
             *present = config;
             changed
         });
+    }
+
+    /// Confirms that the list of spared backends is still kept up to date.
+    pub fn renew_spared(&self) {
+        self.shared.current().spared_until = monotonic() + SPARED_FOR;
     }
 
     /// Changes the number of descriptors that this balancer may use.
@@ -210,10 +220,8 @@ impl Shared {
         config: &BalancerConfig,
         backends: Vec<Arc<Backend>>,
     ) -> Vec<Arc<Backend>> {
-        for backend in &backends {
-            backend.set_spared(config.spared.contains(&backend.address()));
-        }
         let mut current = self.current();
+        current.spared_until = monotonic() + SPARED_FOR;
         current.method = config.method;
         current.backends_speak_tls = config.health.scheme.is_tls();
         current.proxy_protocol = config.proxy_protocol;
@@ -345,7 +353,10 @@ impl Shared {
             };
             let all: Vec<Peer> = backends.iter().map(peer).collect();
             let any_available = backends.iter().any(|backend| backend.is_available());
+            let spares = monotonic() < self.current().spared_until;
             for (index, backend) in backends.iter().enumerate() {
+                backend
+                    .set_spared(spares && self.config.borrow().spared.contains(&backend.address()));
                 let peers = [&all[..index], &all[index + 1..]].concat();
                 if backend.begins_cut_off(&peers, any_available) {
                     self.clients.note_cut(monotonic());

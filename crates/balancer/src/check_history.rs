@@ -135,7 +135,7 @@ impl CheckHistory {
         match self.failure? {
             Failure::Declined => None,
             Failure::Broken => Some(Reset::Dead),
-            Failure::Unreachable => (self.is_unreachable_alone(peers)
+            Failure::Unreachable => (self.is_unreachable_alone(is_spared, peers)
                 || now >= self.changed_at + ISOLATION_GRACE)
                 .then_some(Reset::Dead),
             _ => (!self.is_busy(is_spared, now)).then_some(Reset::Stalled),
@@ -148,14 +148,14 @@ impl CheckHistory {
     }
 
     /// The same for the network. The local API server is no proof, because it caches its check of etcd for seconds.
-    fn is_unreachable_alone(&self, peers: &[Peer]) -> bool {
+    fn is_unreachable_alone(&self, is_spared: bool, peers: &[Peer]) -> bool {
         let remote = || {
             peers
                 .iter()
                 .filter(|peer| !peer.is_local)
                 .map(|peer| &peer.history)
         };
-        remote().next().is_none()
+        (remote().next().is_none() && !is_spared)
             || remote().any(|other| {
                 other.failure != Some(Failure::Unreachable)
                     && other.reachable_since <= self.last_failure

@@ -288,7 +288,7 @@ fn status(mut snapshot: Snapshot) -> v1::VipStatusResponse {
     }
 }
 
-fn reset(last: LastReset) -> Option<v1::VipReset> {
+pub(crate) fn reset(last: LastReset) -> Option<v1::VipReset> {
     let kind = match last.kind {
         Reset::Dead => "dead",
         Reset::Stalled => "stalled",

@@ -159,6 +159,11 @@ impl Services {
                 connections: status.connections,
                 connections_max: status.connections_max,
                 healthy: u32::try_from(healthy.count()).unwrap_or(u32::MAX),
+                resets: status
+                    .backends
+                    .into_iter()
+                    .filter_map(|node| crate::service::reset(node.last_reset?))
+                    .collect(),
                 problems: status.problems,
             }
         };

@@ -431,9 +431,12 @@ fn replace(mixed: &MixedCluster, host: &str, version: Version) {
         pids
     };
     let before = others();
+    let has_same_number = cluster
+        .vip_status(host)
+        .is_some_and(|status| status.version == version.number());
     mixed.install(host, version);
-    if version != Version::Current {
-        // As its package does; the current khad replaces khavip by itself.
+    if version != Version::Current || has_same_number {
+        // As its package does; the current khad replaces a khavip of another version by itself.
         cluster.host(host).signal("khavip", Signal::TERM);
     }
     until(&format!("{host} runs {}", version.number()), SOON, || {

@@ -65,8 +65,7 @@ async fn assess(agent: &Agent, member: &Member) {
             () = member.health.reassess.notified() => true,
             Ok(()) = silent.changed() => {
                 steer(member, &mut backends, &member.health.current(), &member.cluster.state());
-                time::pause(due.saturating_sub(monotonic())).await;
-                false
+                continue;
             }
         };
         let now_ms = time::boot_ms();

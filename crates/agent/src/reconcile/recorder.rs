@@ -135,7 +135,7 @@ async fn vip(member: &Member) {
 async fn resets(member: &Member) {
     let mut view = member.views.vip.subscribe();
     let khavip = VipClient::new(&member.cluster.config.vip_socket());
-    let mut recorded_ms = u64::try_from(khactl_sys::clock::monotonic().as_millis()).unwrap_or(0);
+    let mut recorded_ms = time::monotonic_ms();
     while view.changed().await.is_ok() {
         let last_ms = view
             .borrow()

@@ -47,17 +47,17 @@ actions! {
     DisarmAlarm "disarm-alarm" Steer Continues None, Limit::Every(2), Some(event::AUTOMATION),
         "Disarms an etcd alarm whose cause is gone.";
     MoveVip "move-vip" Move Stops None, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),
-        "Moves the VIP off a host that cannot serve its clients.";
+        "Moves the VIP off a host that cannot serve its clients. `impairedHosts: report` leaves it on a host that is only impaired.";
     FailBackVip "fail-back-vip" Move Stops Failback, Limit::Every(5), Some(event::ROLE_MOVED),
         "Returns the VIP to a preferred host.";
     MoveEtcdLeader "move-etcd-leader" Move Stops None, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),
-        "Moves etcd's leadership off an impaired host, a bad link or a witness.";
-    MoveAgentsLeader "move-agents-leader" Move Stops None, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),
+        "Moves etcd's leadership off an impaired host, a bad link or a witness. `impairedHosts: report` leaves only the last.";
+    MoveAgentsLeader "move-agents-leader" Move Stops ImpairedHosts, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),
         "Moves the agents' leadership off an impaired host or a bad link.";
     LeaveFullDisk "leave-full-disk" Move Continues None, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),
         "Moves the agents' leadership off a full disk, which would block the operators' commands.";
     VacateHost "vacate-host" Move Continues None, Limit::Every(2), Some(event::ROLE_MOVED),
-        "Moves a role off a host that an operator maintains, reboots or removes.";
+        "Moves the VIP off a host that an operator maintains, reboots or removes, and the leaderships off one in maintenance.";
     ClearLease "clear-lease" Move Continues None, Limit::Own("once per holder"), Some(event::AUTOMATION),
         "Clears the Lease of a controller manager or scheduler that can no longer act.";
     PauseEtcd "pause-etcd" Interrupt Stops ImpairedHosts, Limit::Doubling(2, 64), Some(event::AUTOMATION),
@@ -67,13 +67,15 @@ actions! {
     RestartHung "restart-hung" Interrupt Stops None, Limit::Own("the restart backoff; on a node, a wait that doubles from five minutes"), Some(event::AUTOMATION),
         "Restarts a component that makes no progress.";
     RestartAgent "restart-agent" Interrupt Continues None, Limit::Own("the restart delay of systemd"), Some(event::AGENT_STARTED),
-        "Ends khad after a panic, or when it no longer answers the watchdog of systemd.";
+        "Ends khad after a panic, or when it no longer answers the watchdog of systemd. Only the next start is recorded.";
     RollingRestart "rolling-restart" Interrupt Stops None, Limit::Own("one host at a time"), Some(event::AUTOMATION),
         "Restarts components that are 300 days old, or have the arguments of another khad version.";
     RollBackArguments "roll-back-arguments" Interrupt Continues None, Limit::Own("once per change"), Some(event::AUTOMATION),
         "Restores the previous arguments when a host fails with those that an operator has applied.";
     ResetDeadBackend "reset-dead-backend" Interrupt Continues None, Limit::Own("once per outage"), Some(event::AUTOMATION),
-        "Resets the connections to an API server or a node that is gone.";
+        "Resets the connections to an API server that is gone.";
+    ResetServiceConnections "reset-service-connections" Interrupt Continues LostNodes, Limit::Own("once per outage"), Some(event::AUTOMATION),
+        "Resets the connections from a Service at the VIP to a node that is gone.";
     ResetStalledBackend "reset-stalled-backend" Interrupt Stops None, Limit::Own("once per outage"), Some(event::AUTOMATION),
         "Resets the connections to an API server that is running, but makes no progress.";
     EvictBackend "evict-backend" Interrupt Stops ImpairedHosts, Limit::Doubling(2, 64), Some(event::AUTOMATION),
@@ -88,14 +90,14 @@ actions! {
         "Defragments etcd, one member at a time.";
     RestartPods "restart-pods" Interrupt Stops None, Limit::None, Some(event::AUTOMATION),
         "Stops the Pods of a node whose pod range has changed.";
-    RepairKubelet "repair-kubelet" Interrupt Stops None, Limit::Every(20), Some(event::AUTOMATION),
+    RepairKubelet "repair-kubelet" Interrupt Continues None, Limit::Every(20), Some(event::AUTOMATION),
         "Deletes a checkpoint or a certificate that the kubelet cannot use, and restarts it.";
     RollBackNode "roll-back-node" Interrupt Continues None, Limit::Own("once per change"), Some(event::AUTOMATION),
         "Restores a node's previous configuration, or leaves out a drop-in of containerd, when the new one fails.";
     FenceNode "fence-node" Destroy Stops Fencing, Limit::Own("one node at a time, and in all a tenth of the nodes, but at least one"), Some(event::NODE_FENCED),
         "Powers off a lost node.";
     FinishFence "finish-fence" Destroy Continues None, Limit::Own("once per fence"), Some(event::NODE_FENCED),
-        "Deletes the Pods of a node that is confirmed to be off.";
+        "Deletes the Pods of a node that is confirmed to be off. After `fence-node`, the two share one event.";
     RepairMember "repair-member" Destroy Stops Repair, Limit::Own("once per `repair.minInterval`"), Some(event::AUTOMATION),
         "Rebuilds a damaged etcd member or Raft store from the other members.";
     DiscardHistory "discard-history" Destroy Stops Repair, Limit::Own("once per `repair.minInterval`"), Some(event::AUTOMATION),

@@ -98,8 +98,12 @@ impl Backends {
             .observation(cx.own_id)
             .into_iter()
             .flat_map(|own| &own.links);
+        // Only the members of a managed cluster send datagrams often enough for their silence alone to count.
+        let is_managed = health
+            .observation(cx.own_id)
+            .is_some_and(|own| own.demand.is_some());
         let lost = links.filter(|(id, link)| {
-            cx.silent.contains(id) && link.timing.failing_ms >= FAILING_MS / 2
+            cx.silent.contains(id) && (is_managed || link.timing.failing_ms >= FAILING_MS / 2)
         });
         if 2 * lost.count() >= cx.state.hosts.len() {
             self.recovering_until_ms = now_ms + RECOVERY_MS;
@@ -111,10 +115,11 @@ impl Backends {
             .filter(|host| !has_leader(host) && hosts().any(has_leader))
             .map(|host| (host.host_id, since_ms(host.host_id)))
             .collect();
+        let has_etcd = |host: &Observation| has_leader(host) && now_ms >= self.recovering_until_ms;
         let slow: Vec<u64> = hosts()
             .filter(|host| {
                 has_slow_server(health, host.host_id)
-                    || (has_leader(host) && is_unready(health, host))
+                    || (has_etcd(host) && is_unready(health, host))
             })
             .map(|host| host.host_id)
             .collect();
@@ -165,7 +170,9 @@ fn has_slow_server(health: &Health, host_id: u64) -> bool {
 }
 
 fn is_unready(health: &Health, host: &Observation) -> bool {
-    let is_explained = host.starting
+    let is_explained = health.has_host_fault(host.host_id)
+        || host.disk.is_some_and(|disk| disk.failing_ms >= FAILING_MS)
+        || host.starting
         || host.is_stalled()
         || health.overloaded.contains_key(&host.host_id)
         || is_loaded(&health.observations, host);

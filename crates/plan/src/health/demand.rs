@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use super::Observations;
 use super::fault::Overload;
+use super::findings::OVERLOAD_US;
 
 /// As long as the median of the readiness checks, with which the rates are compared.
 const WINDOW_MS: u64 = 6_000;
@@ -59,9 +60,9 @@ pub(super) fn figures(host: &Observation) -> Option<Overload> {
 /// Whether the host's API server has enough to do to explain any slowness.
 pub(super) fn is_loaded(all: &Observations, host: &Observation) -> bool {
     let others = || {
-        let others = all
-            .values()
-            .filter(|(other, _)| other.host_id != host.host_id);
+        let others = all.values().filter(|(other, _)| {
+            other.host_id != host.host_id && !other.starting && !other.is_stalled()
+        });
         others.filter_map(|(other, _)| figures(other))
     };
     let exceeds = |(cpu, bytes)| {
@@ -78,7 +79,10 @@ pub(super) fn is_loaded(all: &Observations, host: &Observation) -> bool {
 
 /// Whether that load also explains late timers on the host.
 pub(super) fn loads_host(all: &Observations, host: &Observation) -> bool {
-    is_loaded(all, host) && host.demand.is_some_and(|own| own.cpu_ms_per_s >= HEAVY.0)
+    let waits = host
+        .cpu
+        .is_some_and(|cpu| cpu.median_us >= OVERLOAD_US || cpu.late > 0);
+    waits && is_loaded(all, host) && host.demand.is_some_and(|own| own.cpu_ms_per_s >= HEAVY.0)
 }
 
 /// A server that is starting, or waits for etcd, is slow for another reason.

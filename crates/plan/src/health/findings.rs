@@ -42,7 +42,7 @@ const FACTOR: u32 = 4;
 /// Hosts that share an overloaded machine wait for the CPU by turns, so their delays differ by much more.
 const CPU_FACTOR: u32 = 20;
 /// If most hosts wait this long for the CPU, that explains any slow probe.
-const OVERLOAD_US: u32 = 10_000;
+pub(super) const OVERLOAD_US: u32 = 10_000;
 
 pub(super) type Links = BTreeMap<(u64, u64), Finding<LinkFault>>;
 

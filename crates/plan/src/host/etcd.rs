@@ -72,7 +72,9 @@ impl Component for Etcd {
         let process = cx
             .process(ComponentName::Etcd)
             .filter(|found| found.running);
-        if let Some(process) = process.filter(|_| cx.facts.etcd_stalled) {
+        // A pause holds back the stop, but not an operator's restart.
+        let is_requested = cx.facts.is_paused && !plan.effects.is_empty();
+        if let Some(process) = process.filter(|_| cx.facts.etcd_stalled && !is_requested) {
             let why = "it does not answer reads from its own database";
             return process::stop_hung(cx, ComponentName::Etcd, process.pid, why);
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use khactl_model::automation::Action;
 use khactl_model::component::ComponentName;
 use khactl_model::event::{self, Event};
 use khactl_model::facts::{ComponentReport, ComponentState};
@@ -124,6 +125,7 @@ pub fn takeover(
         format!("{host} acquired the VIP"),
     );
     let duration_ms = Some(silent_ms.into());
+    let action = Action::TakeOverVip.rule().name.to_owned();
     match previous {
         None => Event {
             cause: "no host held it".to_owned(),
@@ -131,10 +133,12 @@ pub fn takeover(
         },
         Some(from) if from == host => Event {
             cause: "its own lease had expired".to_owned(),
+            action,
             ..acquired
         },
         Some(from) if silent_ms >= lease_ms / 2 => Event {
             cause: format!("{from} stopped responding"),
+            action,
             duration_ms,
             ..moved(from)
         },

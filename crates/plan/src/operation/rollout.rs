@@ -155,6 +155,7 @@ fn drain_next(cx: &ClusterCx<'_>) -> Step {
         );
         (
             failing(cx, host).is_empty(),
+            !is_swamped(cx, host),
             rolling::moves_a_role(cx, host, restarted),
         )
     }) else {
@@ -337,8 +338,28 @@ fn health_blocker(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
                         .filter(|_| may_restart_etcd(cx, next))
                 })
                 .or_else(|| relies_on_maintenance(cx, next))
+                .or_else(|| has_last_ready_server(cx, next))
                 .filter(|_| failing.is_empty())
         })
+}
+
+/// Whether the host's API server is so busy that it is not ready.
+fn is_swamped(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    let mut components = cx
+        .report(host.id)
+        .into_iter()
+        .flat_map(|report| &report.components);
+    components.any(|found| !is_healthy(found) && is_busy(cx, host, found))
+}
+
+fn has_last_ready_server(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
+    let mut servers = cx.staying();
+    servers.retain(|host| host.role == khactl_model::state::Role::ControlPlane);
+    let is_last = servers.len() > 1
+        && servers
+            .iter()
+            .all(|host| (host.id == next.id) != is_swamped(cx, host));
+    is_last.then(|| format!("{} has the only ready API server", next.name))
 }
 
 fn may_restart_etcd(cx: &ClusterCx<'_>, host: &Host) -> bool {

@@ -2,11 +2,13 @@
 
 use futures::future::join_all;
 use khactl_errors::codes;
+use khactl_model::automation::Pause;
 use khactl_model::carried_keys::InterruptedRotation;
 use khactl_model::command::{AddToken, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::rehearsal::{self, LIMITS};
 use khactl_model::spec::{ClusterSpec, Mode, TargetSpec, ValidSpec};
+use khactl_model::state::Note;
 use khactl_model::state::{
     ClusterState, FENCING_LEVEL, Key, Origin, PENDING_READ_KEYS, READ_KEYS, Role,
 };
@@ -543,7 +545,8 @@ fn seed(
         pools: state.nodes.pools.clone(),
         manifests: state.manifests.sets.clone(),
     };
-    let dropped = [READ_KEYS, PENDING_READ_KEYS, rehearsal::MARKER];
+    let pause = Pause::secret_name();
+    let dropped = [READ_KEYS, PENDING_READ_KEYS, rehearsal::MARKER, &pause];
     seed.secrets
         .retain(|name, _| !dropped.contains(&name.as_str()));
     // This record refers to the backup's journal, which does not carry over.

@@ -2,6 +2,7 @@
 
 use khactl_errors::codes;
 use khactl_kube::load_balancer::pods_on;
+use khactl_model::automation::Action;
 use khactl_model::spec::{LostNodes, ValidSpec};
 use khactl_model::state::Role;
 use khactl_model::status::Problem;
@@ -46,6 +47,7 @@ async fn push(member: &Member, feed: &Feed, pods: &watch::Sender<Vec<Pod>>) {
     let (mut forwards, mut refused_since_ms) = (None, None);
     // khavip may have ports from a previous khad.
     let mut has_ports = true;
+    let mut recorded_ms = time::monotonic_ms();
     loop {
         let is_witness = member
             .cluster
@@ -69,6 +71,7 @@ async fn push(member: &Member, feed: &Feed, pods: &watch::Sender<Vec<Pod>>) {
             {
                 Ok(ports) => {
                     refused_since_ms = None;
+                    recorded_ms = record_resets(member, &ports, recorded_ms);
                     problems.extend(degraded(&own.host_name, ports).await);
                 }
                 Err(status) if is_old(*refused_since_ms.get_or_insert(now_ms)) => {
@@ -160,6 +163,35 @@ fn request(spec: &ValidSpec, forwards: Option<&[Forward]>) -> v1::VipServicesReq
         keep: forwards.is_none(),
         ports: forwards.into_iter().flatten().map(port).collect(),
     }
+}
+
+/// Records the resets after `known_ms`, and returns the time of the last one.
+fn record_resets(member: &Member, ports: &[v1::VipServiceStatus], known_ms: u64) -> u64 {
+    let (own, mut last_ms) = (&member.cluster.record.host_name, known_ms);
+    for port in ports {
+        for reset in port
+            .resets
+            .iter()
+            .filter(|reset| reset.at_monotonic_ms > known_ms)
+        {
+            last_ms = last_ms.max(reset.at_monotonic_ms);
+            let connections =
+                khactl_errors::counted(reset.connections, "connection", "connections");
+            let message = format!(
+                "{own} reset {connections} of the Service {} to a lost node",
+                port.service
+            );
+            member
+                .monitoring
+                .record(Action::ResetServiceConnections.event(
+                    time::wall_ms(),
+                    own,
+                    message,
+                    reset.reason.clone(),
+                ));
+        }
+    }
+    last_ms
 }
 
 async fn degraded(host: &str, ports: Vec<v1::VipServiceStatus>) -> Vec<Problem> {
