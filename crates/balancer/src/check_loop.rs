@@ -16,6 +16,9 @@ use crate::check_history::Failure;
 use crate::config::HealthConfig;
 use crate::schedule::CheckSchedule;
 
+/// After so many timeouts in a row, a busy backend is checked only at that interval, because each check costs it a TLS handshake.
+const BUSY_CHECKS: (u32, Duration) = (10, Duration::from_secs(2));
+
 /// Checks the backend periodically until aborted. Also checks immediately when the idle connection breaks or a client's connection
 /// fails, but at most once per period: a server may close after each response, and repeated failures add no information.
 pub(crate) async fn run_checks(
@@ -27,19 +30,25 @@ pub(crate) async fn run_checks(
     let mut schedule = CheckSchedule::begin(&health, monotonic());
     let mut kept: Option<IdleConnection> = None;
     let send = |kept, cross_check| {
-        let (sent_at, bytes, answer) = (monotonic(), backend.bytes_sent(), check.send(kept));
-        async move { (sent_at, bytes, cross_check, answer.await) }
+        let (sent_at, answer) = (monotonic(), check.send(kept));
+        async move { (sent_at, cross_check, answer.await) }
     };
+    // Data that the backend sends beyond this count shows that it serves.
+    let mut bytes = backend.bytes_sent();
     let mut in_flight = FuturesUnordered::new();
     in_flight.push(send(None, false));
+    let (mut timeouts, mut not_before) = (0_u32, Duration::ZERO);
     loop {
         let outstanding = !in_flight.is_empty();
-        let due = schedule.due(outstanding, backend.is_healthy());
+        let due = schedule
+            .due(outstanding, backend.is_healthy())
+            .map(|due| due.max(not_before));
         let allows_early = !outstanding && schedule.allows_early_check();
         let cross_check = tokio::select! {
             // Prefer a response that arrived while this process was stalled, however late it is read.
             biased;
-            Some((sent_at, bytes, was_cross_check, answer)) = in_flight.next() => {
+            Some((sent_at, was_cross_check, answer)) = in_flight.next() => {
+                let before = std::mem::replace(&mut bytes, backend.bytes_sent());
                 let result = match answer {
                     Ok(connection) => {
                         kept = connection;
@@ -50,7 +59,7 @@ pub(crate) async fn run_checks(
                     // A failed cross-check only exonerates the other backend. This one's regular check follows.
                     Err(_) if was_cross_check => continue,
                     Err(mut unready) => {
-                        let has_served = backend.bytes_sent() != bytes;
+                        let has_served = bytes != before;
                         let inherits = backend.is_healthy() && shared.another_drains(&backend);
                         let is_busy = match unready.kind {
                             Failure::Silent => has_served || inherits,
@@ -63,7 +72,11 @@ pub(crate) async fn run_checks(
                         Err(unready)
                     }
                 };
+                let timed_out = matches!(result, Err(Unready { kind: Failure::Silent | Failure::Busy, .. }));
+                timeouts = if timed_out { timeouts.saturating_add(1) } else { 0 };
                 record_result(&shared, &backend, sent_at, result);
+                let rests = timeouts >= BUSY_CHECKS.0 && backend.status().busy;
+                not_before = if rests { sent_at + BUSY_CHECKS.1 } else { Duration::ZERO };
                 continue;
             }
             () = until(due) => false,
@@ -75,6 +88,9 @@ pub(crate) async fn run_checks(
             schedule.record_cross_check();
         } else {
             schedule.record_check(monotonic());
+        }
+        if !outstanding && backend.is_healthy() {
+            bytes = backend.bytes_sent();
         }
         in_flight.push(send(kept.take(), cross_check));
     }

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use backends::{Backends, BackendsCx, Treatment};
-pub use demand::Meter;
+pub use demand::{Meter, is_strained};
 pub use fault::{Cause, ClientFault, LinkFault, Overload, Port, Slowness, Traffic};
 pub use marks::Mark;
 pub use report::describe;
@@ -73,6 +73,8 @@ pub struct Health {
 pub struct Assessor {
     /// Since when each host has been heard from without a break.
     present_since_ms: BTreeMap<u64, u64>,
+    /// The peers from which nothing arrived at the last assessment.
+    silent: BTreeSet<u64>,
     hosts: Marks<u64, Cause>,
     overloaded: Marks<u64, Overload>,
     links: Marks<(u64, u64), LinkFault>,
@@ -94,8 +96,11 @@ impl Assessor {
     ) -> Health {
         observations
             .retain(|id, (_, age_ms)| *age_ms <= FRESH_MS && state.host_by_id(*id).is_some());
+        let silent = findings::silent_peers(&observations);
+        let returned = &self.silent - &silent;
+        self.silent = silent;
         self.present_since_ms
-            .retain(|id, _| findings::is_present(&observations, *id));
+            .retain(|id, _| !returned.contains(id) && findings::is_present(&observations, *id));
         let mut seen = Vec::new();
         for (id, (observation, age_ms)) in &observations {
             let since_ms = *self.present_since_ms.entry(*id).or_insert(now_ms);

@@ -64,7 +64,13 @@ async fn assess(agent: &Agent, member: &Member) {
             () = time::pause(due.saturating_sub(monotonic())) => false,
             () = member.health.reassess.notified() => true,
             Ok(()) = silent.changed() => {
-                steer(member, &mut backends, &member.health.current(), &member.cluster.state());
+                let health = member.health.current();
+                steer(member, &mut backends, &health, &member.cluster.state());
+                // The next observation is to show the silence, which only in external mode is normal.
+                if health.observations.values().any(|(host, _)| host.demand.is_some()) {
+                    member.wakeups.vip.notify_one();
+                    hurry(member);
+                }
                 continue;
             }
         };

@@ -18,6 +18,11 @@ const MARGIN: (u64, u64) = (50, 64 << 10);
 /// The same that count as load without a comparison, if all servers are slow.
 const HEAVY: (u64, u64) = (500, 256 << 10);
 
+/// A readiness check of this length is reason to ask the server for its open requests.
+const STRAINED_MS: u64 = 100;
+/// So many open requests of one user are load, even if a CPU limit keeps the server from doing more work than its peers.
+const FLOOD_REQUESTS: u32 = 40;
+
 /// Turns the readings of one process into rates. Times are milliseconds of CLOCK_BOOTTIME.
 #[derive(Debug, Clone, Default)]
 pub struct Meter(VecDeque<(u64, Activity)>);
@@ -57,6 +62,20 @@ pub(super) fn figures(host: &Observation) -> Option<Overload> {
     })
 }
 
+/// Whether the host's API server works, but answers more slowly than an idle one.
+pub fn is_strained(host: &Observation) -> bool {
+    let is_late = host.api.is_some_and(|api| api.late > 0);
+    let has_etcd = host.etcd.is_some_and(|etcd| etcd.has_leader);
+    let is_slow = figures(host).is_some_and(|own| is_late || own.check_ms >= STRAINED_MS);
+    // A server that is starting, or waits for etcd, is slow for another reason.
+    is_slow && has_etcd && !host.starting && !host.is_stalled()
+}
+
+fn is_flooded(host: &Observation) -> bool {
+    let mut users = host.diagnosis.busiest_users.iter();
+    users.any(|(_, requests)| *requests >= FLOOD_REQUESTS)
+}
+
 /// Whether the host's API server has enough to do to explain any slowness.
 pub(super) fn is_loaded(all: &Observations, host: &Observation) -> bool {
     let others = || {
@@ -74,7 +93,8 @@ pub(super) fn is_loaded(all: &Observations, host: &Observation) -> bool {
             2 * demand.cpu_ms_per_s + MARGIN.0,
             2 * demand.bytes_per_s + MARGIN.1,
         ))
-    }) || (exceeds(HEAVY) && others().all(|other| other.check_ms >= SLOW_MS))
+    }) || is_flooded(host)
+        || (exceeds(HEAVY) && others().all(|other| other.check_ms >= SLOW_MS))
 }
 
 /// Whether that load also explains late timers on the host.
@@ -85,21 +105,30 @@ pub(super) fn loads_host(all: &Observations, host: &Observation) -> bool {
     waits && is_loaded(all, host) && host.demand.is_some_and(|own| own.cpu_ms_per_s >= HEAVY.0)
 }
 
-/// A server that is starting, or waits for etcd, is slow for another reason.
 pub(super) fn overload(all: &Observations, host: &Observation) -> Option<Overload> {
-    let has_etcd = host.etcd.is_some_and(|etcd| etcd.has_leader);
-    figures(host).filter(|own| {
-        own.check_ms >= SLOW_MS
-            && has_etcd
-            && !host.starting
-            && !host.is_stalled()
-            && is_loaded(all, host)
-    })
+    let own = figures(host).filter(|_| is_strained(host))?;
+    (is_flooded(host) || (own.check_ms >= SLOW_MS && is_loaded(all, host))).then_some(own)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_flood_is_an_overload_only_while_the_server_is_slow() {
+        for (median_us, requests, expected) in
+            [(200_000, 60, true), (200_000, 5, false), (2_000, 60, false)]
+        {
+            let mut host = Observation {
+                demand: Some(Demand::default()),
+                ..Observation::default()
+            };
+            host.api.get_or_insert_default().median_us = median_us;
+            host.etcd.get_or_insert_default().has_leader = true;
+            host.diagnosis.busiest_users = vec![("greedy".to_owned(), requests)];
+            assert_eq!(overload(&Observations::new(), &host).is_some(), expected);
+        }
+    }
 
     #[test]
     fn the_meter_gives_rates_and_notices_a_stall_and_a_new_process() {

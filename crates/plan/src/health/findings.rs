@@ -5,7 +5,7 @@
 
 use khactl_model::health::{LinkFact, Observation, Timing};
 use khactl_model::spec::ValidSpec;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Observations;
 use super::fault::{Cause, ClientFault, LinkFault, Port, Slowness, Traffic};
@@ -25,6 +25,8 @@ const VIP_FAILING_MS: u64 = 2_000;
 const LEASE_HEARD_MS: u64 = 1_500;
 /// An observation reaches a peer sooner than this, and the datagrams of a managed cluster arrive more often than that.
 const UNHEARD_MS: (u64, u64) = (1_600, 500);
+/// Three datagrams of a managed cluster are missing.
+const SILENT_MS: u64 = 700;
 
 /// By how much a median must exceed the multiple of the usual one. That of a round trip is a fifth of the VIP's lease if that is more.
 const ROUND_TRIP_US: u32 = 50_000;
@@ -92,6 +94,24 @@ pub(super) fn is_present(all: &Observations, host_id: u64) -> bool {
                 .is_some_and(|ms| ms + age_ms < UNHEARD_MS.1);
             hears || link.small_pass || link.timing.failing_ms < IN_FLIGHT_MS
         })
+}
+
+/// The peers from which the assessing host, whose observation has no age, gets nothing. Their return also ends an absence, which may
+/// have been too short for `is_present`.
+pub(super) fn silent_peers(all: &Observations) -> BTreeSet<u64> {
+    let is_managed = all.values().any(|(host, _)| host.demand.is_some());
+    let limit_ms = if is_managed {
+        SILENT_MS
+    } else {
+        LEASE_HEARD_MS
+    };
+    let own = all.values().filter(|(_, age_ms)| *age_ms == 0);
+    own.flat_map(|(own, _)| &own.links)
+        .filter(|(_, link)| {
+            !link.small_pass && link.lease_silent_ms.is_some_and(|ms| ms >= limit_ms)
+        })
+        .map(|(id, _)| *id)
+        .collect()
 }
 
 fn sudden<T>(fault: T) -> Finding<T> {

@@ -25,7 +25,9 @@ fn judge(situation: Situation, mode: Mode) -> Result<Outcome, String> {
     let (own, paused) = (simulate(situation, mode), simulate(situation, Mode::Paused));
     if own.actions.iter().any(|(at_ms, _)| *at_ms > END_MS * 2 / 3) {
         Err(format!("the actions do not end: {own:?}"))
-    } else if own.served + ONE_FAILOVER < paused.served {
+    } else if own.served + ONE_FAILOVER < paused.served
+        || own.heavy_served + 3 < paused.heavy_served
+    {
         Err(format!("{own:?} is worse than {paused:?}"))
     } else {
         Ok(own)
@@ -56,10 +58,13 @@ fn without_the_measurement_of_progress_an_overload_cascades() {
             .unwrap_err()
             .starts_with("the actions do not end")
     );
+    let [blind, paused] =
+        [Mode::Blind, Mode::Paused].map(|mode| simulate(only(Trouble::Herd(400)), mode));
+    assert!(blind.count("kill") > 0, "{blind:?}");
     assert!(
-        simulate(greedy, Mode::Blind).served + ONE_FAILOVER < simulate(greedy, Mode::Paused).served
+        blind.heavy_served < paused.heavy_served,
+        "{blind:?}, {paused:?}"
     );
-    assert!(simulate(only(Trouble::Herd(400)), Mode::Blind).count("kill") > 0);
 }
 
 #[test]

@@ -51,11 +51,13 @@ async fn interruptions(member: &Member) {
     }
 }
 
-/// Whether the overload of this host's API server continues; `None` unless the status reports one.
+/// Whether this host's API server is slow now; `None` if it is not, and the status reports no overload either.
 fn overload_lasts(member: &Member) -> Option<bool> {
-    let health = member.health.current();
-    let mark = health.overloaded.get(&member.cluster.record.host_id)?;
-    Some(mark.is_active)
+    let (health, own_id) = (member.health.current(), member.cluster.record.host_id);
+    let is_slow = health
+        .observation(own_id)
+        .is_some_and(khactl_plan::health::is_strained);
+    (is_slow || health.overloaded.contains_key(&own_id)).then_some(is_slow)
 }
 
 async fn busiest_users(member: &Member) {
@@ -98,7 +100,7 @@ async fn ask(member: &Member, client: Option<Api>) -> Option<Api> {
         .inspect_err(|error| tracing::debug!(%error, "the API server did not list its requests"))
         .ok()?;
     // An answer from after the overload does not replace one that shows its cause.
-    let is_current = overload_lasts(member) == Some(true) && !users.is_empty();
+    let is_current = overload_lasts(member) == Some(true);
     let mut measured = member.health.measurements();
     if is_current || measured.diagnosis.busiest_users.is_empty() {
         measured.diagnosis.busiest_users = users;

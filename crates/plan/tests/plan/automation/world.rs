@@ -64,6 +64,8 @@ pub(super) enum Mode {
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) served: usize,
+    /// The part of them that came from the clients that cause an overload.
+    pub(super) heavy_served: usize,
     pub(super) actions: Vec<(u64, &'static str)>,
     /// Of API servers, for any reason.
     pub(super) starts: usize,
@@ -172,15 +174,18 @@ impl World {
         ))
     }
 
-    fn load(&self, server: usize) -> u64 {
-        let weight = |client: usize| match self.trouble() {
+    fn weight(&self, client: usize) -> u64 {
+        match self.trouble() {
             Some((Trouble::Greedy(weight), _)) if client == self.situation.host => weight,
             Some((Trouble::Herd(weight), _)) if client < HOSTS.len() => weight,
             _ => 1,
-        };
+        }
+    }
+
+    fn load(&self, server: usize) -> u64 {
         1 + (0..CLIENTS)
             .filter(|client| self.clients[*client].server == Some(server))
-            .map(weight)
+            .map(|client| self.weight(client))
             .sum::<u64>()
     }
 
@@ -400,6 +405,7 @@ impl World {
             match client.server.map(|server| self.servers[server].condition) {
                 Some(Condition::Serving(ms)) if self.now_ms >= client.request_ms + ms => {
                     self.outcome.served += 1;
+                    self.outcome.heavy_served += usize::from(self.weight(index) > 1);
                     self.clients[index].request_ms = self.now_ms + 1_000;
                 }
                 None if self.now_ms >= client.request_ms => {
