@@ -57,7 +57,7 @@ pub(super) fn bias(control: Control) -> Bias {
                 (Fault::CutLink, 3),
                 (Fault::Heal, 1),
             ];
-            (only(control, faults), 46_000)
+            (only(control, faults), 106_000)
         }
         Control::RecordAfterAnswer => {
             let faults = &[

@@ -19,7 +19,7 @@ const RECOVERY_MS: u64 = 6_000;
 /// The news of an election reaches this host from two members up to this far apart.
 const LEADERLESS_MS: u64 = 2_500;
 /// A server that works, but passes no readiness check for this long without any load to explain it, is at fault.
-const UNREADY_MS: u64 = 4_000;
+const UNREADY_MS: u64 = 15_000;
 /// Slowness within this time of other slowness may have the same cause.
 const EPISODE_MS: u64 = 120_000;
 
