@@ -1,4 +1,4 @@
-//! Measurements that only explain a fault to the operator. No action depends on them.
+//! Measurements that explain a fault to the operator. They cause no action, but open requests can excuse a slow API server.
 
 use serde::{Deserialize, Serialize};
 

@@ -21,7 +21,7 @@ fn only(trouble: Trouble) -> Situation {
 }
 
 /// The outcome, unless it breaks the rule.
-fn judge(situation: Situation, mode: Mode) -> Result<Outcome, String> {
+fn validate(situation: Situation, mode: Mode) -> Result<Outcome, String> {
     let (own, paused) = (simulate(situation, mode), simulate(situation, Mode::Paused));
     if own.actions.iter().any(|(at_ms, _)| *at_ms > END_MS * 2 / 3) {
         Err(format!("the actions do not end: {own:?}"))
@@ -41,7 +41,7 @@ fn an_overload_is_reported_and_nothing_is_done() {
         Trouble::Greedy(900),
         Trouble::Herd(400),
     ] {
-        let outcome = judge(only(trouble), Mode::On).unwrap();
+        let outcome = validate(only(trouble), Mode::On).unwrap();
         assert!(
             outcome.actions.is_empty() && outcome.is_overloaded,
             "{trouble:?}: {outcome:?}"
@@ -54,7 +54,7 @@ fn an_overload_is_reported_and_nothing_is_done() {
 fn without_the_measurement_of_progress_an_overload_cascades() {
     let greedy = only(Trouble::Greedy(400));
     assert!(
-        judge(greedy, Mode::Blind)
+        validate(greedy, Mode::Blind)
             .unwrap_err()
             .starts_with("the actions do not end")
     );
@@ -144,6 +144,6 @@ proptest! {
         beside in 0..3,
     ) {
         let situation = Situation { trouble, host, has_dead_host: beside == 1, has_rollout: beside == 2 };
-        prop_assert_eq!(judge(situation, Mode::On).err(), None);
+        prop_assert_eq!(validate(situation, Mode::On).err(), None);
     }
 }
