@@ -26,21 +26,34 @@ fn backups_of_0_4_restore_and_that_version_opens_the_restored_cluster() {
     cluster.form_from(&(cluster.spec().yaml() + &share.spec(&copies)));
     let first = write(cluster, 1);
     write(cluster, 2);
-    mixed.install("cp2", Version::Current);
-    cluster.lose_all_hosts("cp2");
     let source = share.reading(&share.target());
-    cluster.sh(
-        "cp2",
-        &format!("khactl backup restore {source} --to-time {first} --yes"),
-    );
-    assert_eq!(cluster.config_maps("write-"), ["write-1"]);
+    let restore = || {
+        cluster.sh(
+            "cp2",
+            &format!("khactl backup restore {source} --to-time {first} --yes"),
+        );
+        assert_eq!(cluster.config_maps("write-"), ["write-1"]);
+    };
+    let install = |version| {
+        for host in ["cp1", "cp2"] {
+            mixed.install(host, version);
+            cluster.await_ready(2);
+        }
+    };
+    // Only a restore in place keeps the feature level, and so the way back.
+    install(Version::Current);
+    restore();
 
     cluster.step("0.4.0 seals the restore's note again, and continues the backups");
-    mixed.install("cp2", Version::V0_4);
-    cluster.await_ready(1);
+    install(Version::V0_4);
     cluster.sh("cp2", "khactl certs rotate-ca sealing-key --yes");
     cluster.await_restorable("cp2", now_ms());
     cluster.sh("cp2", &format!("khactl backup verify {source}"));
+
+    cluster.step("a clean host restores the backup of 0.4.0");
+    mixed.install("cp2", Version::Current);
+    cluster.lose_all_hosts("cp2");
+    restore();
 }
 
 fn restore_across_the_upgrade(name: &str, released: Version) {
