@@ -31,6 +31,10 @@ pub(crate) struct Backend {
     state: Mutex<State>,
     /// Incremented to reset all connections, each of which watches it.
     cuts: watch::Sender<u64>,
+    /// The same for the clients that try preferred backends first.
+    local_cuts: watch::Sender<u64>,
+    /// How many of the open connections are theirs.
+    local_open: AtomicU64,
     /// Requests an immediate health check.
     recheck: Notify,
     /// Requests an immediate health check because another backend became unhealthy.
@@ -136,6 +140,8 @@ impl Backend {
                 reason: "not checked yet".to_owned(),
             }),
             cuts: watch::Sender::new(0),
+            local_cuts: watch::Sender::new(0),
+            local_open: AtomicU64::new(0),
             recheck: Notify::new(),
             cross_check: Notify::new(),
             connect_latency: LatencyEwma::default(),
@@ -325,6 +331,23 @@ impl Backend {
     /// Resets all connections to this backend.
     pub(crate) fn cut(&self) {
         self.cuts.send_modify(|count| *count += 1);
+        self.local_cuts.send_modify(|count| *count += 1);
+    }
+
+    /// If this backend is unhealthy, resets the clients that prefer another one.
+    pub(crate) fn return_local_clients(&self) {
+        let mut state = self.state();
+        let connections = self.local_open.load(Ordering::Relaxed);
+        let keeps = state.cut_off || state.config.preferred;
+        if connections > 0 && state.health.is_unhealthy() && !keeps {
+            state.last_reset = Some(LastReset {
+                at: monotonic(),
+                kind: Reset::Crowded,
+                connections,
+                reason: state.reason.clone(),
+            });
+            self.local_cuts.send_modify(|count| *count += 1);
+        }
     }
 
     pub(crate) fn status(&self) -> BackendStatus {
@@ -361,36 +384,54 @@ pub(crate) struct Choice {
     pub(crate) backend: Arc<Backend>,
     /// Changes when connections made from this choice must be reset.
     pub(crate) cut: watch::Receiver<u64>,
+    /// The client tries preferred backends first.
+    prefers: bool,
 }
 
 impl Choice {
     /// Call this before reading the backend's state, so that any later reset is seen, even one from another thread.
-    pub(crate) fn of(backend: &Arc<Backend>) -> Self {
+    pub(crate) fn of(backend: &Arc<Backend>, prefers: bool) -> Self {
+        let cuts = if prefers {
+            &backend.local_cuts
+        } else {
+            &backend.cuts
+        };
         Self {
             backend: backend.clone(),
-            cut: backend.cuts.subscribe(),
+            cut: cuts.subscribe(),
+            prefers,
         }
     }
 }
 
 /// Counts a connection as open until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Open(Arc<Backend>);
+pub(crate) struct Open {
+    backend: Arc<Backend>,
+    prefers: bool,
+}
 
 impl Open {
-    pub(crate) fn count(backend: &Arc<Backend>) -> Self {
+    pub(crate) fn count(choice: &Choice) -> Self {
+        let (backend, prefers) = (choice.backend.clone(), choice.prefers);
         backend.counters.open.fetch_add(1, Ordering::Relaxed);
-        Self(backend.clone())
+        backend
+            .local_open
+            .fetch_add(prefers.into(), Ordering::Relaxed);
+        Self { backend, prefers }
     }
 
     pub(crate) fn backend(&self) -> &Arc<Backend> {
-        &self.0
+        &self.backend
     }
 }
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.0.counters.open.fetch_sub(1, Ordering::Relaxed);
+        self.backend.counters.open.fetch_sub(1, Ordering::Relaxed);
+        self.backend
+            .local_open
+            .fetch_sub(self.prefers.into(), Ordering::Relaxed);
     }
 }
 

@@ -259,7 +259,7 @@ impl Shared {
         } = &mut *current;
         let mut choices: Vec<Option<Choice>> = backends
             .iter()
-            .map(|backend| Some(Choice::of(backend)))
+            .map(|backend| Some(Choice::of(backend, prefers)))
             .collect();
         let candidates: Vec<Candidate> = backends
             .iter()
@@ -354,6 +354,8 @@ impl Shared {
             let all: Vec<Peer> = backends.iter().map(peer).collect();
             let any_available = backends.iter().any(|backend| backend.is_available());
             let spares = monotonic() < self.current().spared_until;
+            let has_local = std::iter::zip(&backends, &all)
+                .any(|(backend, peer)| peer.is_local && backend.is_available());
             for (index, backend) in backends.iter().enumerate() {
                 backend
                     .set_spared(spares && self.config.borrow().spared.contains(&backend.address()));
@@ -361,6 +363,10 @@ impl Shared {
                 if backend.begins_cut_off(&peers, any_available) {
                     self.clients.note_cut(monotonic());
                     backend.cut();
+                }
+                let is_crowded = self.config.borrow().crowded.contains(&backend.address());
+                if is_crowded && spares && has_local {
+                    backend.return_local_clients();
                 }
             }
             let any_healthy = backends.iter().any(|backend| backend.is_healthy());

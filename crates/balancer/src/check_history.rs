@@ -49,6 +49,8 @@ pub enum Reset {
     Stalled,
     /// The configuration asks for it.
     Evicted,
+    /// It is slow, and loses only its loopback clients, which return to the preferred backend.
+    Crowded,
     /// It is stopping, and has had the time to finish its requests.
     Stopping,
 }

@@ -16,6 +16,8 @@ pub struct BalancerConfig {
     pub backends: Vec<BackendConfig>,
     /// The backends that are known to make progress. Failed checks cost them their connections only if they are gone.
     pub spared: Vec<SocketAddr>,
+    /// The backends whose loopback clients are reset when they become unhealthy, provided that a preferred backend is available.
+    pub crowded: Vec<SocketAddr>,
     pub limits: Limits,
     /// Sends a PROXY protocol v2 header first on every backend connection. The backends must support it.
     pub proxy_protocol: bool,

@@ -97,7 +97,7 @@ pub(crate) fn stagger(latency: Duration) -> Duration {
 
 pub(crate) async fn attempt(index: usize, choice: &Choice) -> Attempt {
     let backend = &choice.backend;
-    let open = Open::count(backend);
+    let open = Open::count(choice);
     let stream = connect(backend.address()).await;
     let link = stream.map(|(stream, took)| {
         backend.connect_latency.record(took);
@@ -146,9 +146,9 @@ mod tests {
             evicted: false,
         };
         let backend = Arc::new(Backend::new(config, &HealthConfig::default()));
-        let choice = Choice::of(&backend);
+        let choice = Choice::of(&backend, false);
         backend.cut();
-        let late = Choice::of(&backend);
+        let late = Choice::of(&backend, false);
         assert!(is_cut(choice).await);
         assert!(!is_cut(late).await);
     }

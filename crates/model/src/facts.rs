@@ -77,6 +77,9 @@ pub struct Facts {
     /// The hosts whose API server keeps its connections although it may fail the balancer's checks.
     #[serde(default)]
     pub spared: BTreeSet<u64>,
+    /// The hosts whose API server is so slow that this host's own clients may be returned to the local one.
+    #[serde(default)]
+    pub crowded: BTreeSet<u64>,
     /// The operator has paused the automation.
     #[serde(default)]
     pub is_paused: bool,

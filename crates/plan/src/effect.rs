@@ -221,6 +221,7 @@ pub struct LeaseMember {
 
 /// An apiserver behind the balancer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Backend {
     /// The host's name.
     pub host: String,
@@ -235,6 +236,9 @@ pub struct Backend {
     /// Failed checks cost it its connections only if it is gone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spared: bool,
+    /// Failed checks return its loopback clients to the local backend.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub crowded: bool,
 }
 
 /// The balancer's limits on client connections.

@@ -335,6 +335,7 @@ mod tests {
                         draining: true,
                         evicted: false,
                         spared: false,
+                        crowded: false,
                     },
                     v1::VipBackend {
                         host: "cp2".to_owned(),
@@ -343,6 +344,7 @@ mod tests {
                         draining: false,
                         evicted: false,
                         spared: false,
+                        crowded: false,
                     },
                 ],
                 proxy_protocol: true,

@@ -293,6 +293,7 @@ pub(crate) fn reset(last: LastReset) -> Option<v1::VipReset> {
         Reset::Dead => "dead",
         Reset::Stalled => "stalled",
         Reset::Evicted => "evicted",
+        Reset::Crowded => "crowded",
         Reset::Stopping => return None,
     };
     Some(v1::VipReset {

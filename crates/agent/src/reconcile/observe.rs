@@ -124,6 +124,7 @@ impl Observer {
             // Only khavip's configuration depends on these.
             confirmed: false,
             spared: BTreeSet::new(),
+            crowded: BTreeSet::new(),
             is_paused: false,
             fence_orders: BTreeMap::new(),
             unready: BTreeSet::new(),

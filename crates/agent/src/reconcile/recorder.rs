@@ -157,6 +157,7 @@ async fn resets(member: &Member) {
             let action = match reset.kind.as_str() {
                 "dead" => Action::ResetDeadBackend,
                 "evicted" => Action::EvictBackend,
+                "crowded" => Action::ReturnLocalClients,
                 _ => Action::ResetStalledBackend,
             };
             let verdict = member

@@ -247,6 +247,7 @@ impl VipLoop {
             unready: self.member.unready.hosts(time::boot_ms()),
             avoided: backends.avoided,
             spared: backends.spared,
+            crowded: backends.crowded,
             is_paused: self.member.paused_until_ms().is_some(),
             ..Facts::default()
         };

@@ -348,6 +348,7 @@ pub(crate) fn request(
                     draining: backend.draining,
                     evicted: backend.evicted,
                     spared: backend.spared,
+                    crowded: backend.crowded,
                 })
                 .collect(),
             proxy_protocol: config.proxy_protocol,

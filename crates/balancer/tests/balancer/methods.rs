@@ -181,6 +181,35 @@ async fn loopback_clients_get_the_local_backend_while_it_is_healthy() {
 }
 
 #[tokio::test]
+async fn loopback_clients_leave_a_crowded_backend_only_for_the_local_one() {
+    let mut three = Three::start(|settings| {
+        settings.spared = vec![settings.backends[0].address];
+        settings.crowded = settings.backends.iter().map(|each| each.address).collect();
+    })
+    .await;
+    let mut held = Vec::new();
+    for _ in 0..3 {
+        let mut client = connect(three.port).await;
+        held.push((who(&mut client).await.expect("name"), client));
+    }
+    three.servers[0]
+        .ready
+        .store(false, std::sync::atomic::Ordering::SeqCst);
+    until_healthy(&three.balancer, 2).await;
+    for (name, client) in &mut held {
+        assert_eq!(who(client).await.expect("no backend is local"), *name);
+    }
+    three
+        .change(|settings| settings.backends[1].preferred = true)
+        .await;
+    assert_eq!(three.served(2).await, counts(&[("b", 2)]));
+    // "c" is wrongly listed as crowded, and passes its checks.
+    for (name, client) in &mut held {
+        assert_eq!(who(client).await.is_ok(), name != "a", "{name}");
+    }
+}
+
+#[tokio::test]
 async fn a_backend_that_drains_keeps_what_it_has_and_gets_nothing_new() {
     let mut three = Three::start(|_| {}).await;
     let mut held = Vec::new();

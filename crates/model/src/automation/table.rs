@@ -80,6 +80,8 @@ actions! {
         "Resets the connections to an API server that is running, but makes no progress.";
     EvictBackend "evict-backend" Interrupt Stops ImpairedHosts, Limit::Doubling(2, 64), Some(event::AUTOMATION),
         "Resets the connections to an API server that is impaired or behind a bad link.";
+    ReturnLocalClients "return-local-clients" Interrupt Stops None, Limit::Own("once per connection"), Some(event::AUTOMATION),
+        "Resets the connections from a host's own components to another host's slow API server, so that they use the local one again.";
     CloseDeadConnection "close-dead-connection" Interrupt Continues None, Limit::None, None,
         "Times out a client that sends nothing, and an etcd peer connection that is not acknowledged.";
     ResetPodApiConnections "reset-pod-api-connections" Interrupt Continues None, Limit::None, Some(event::AUTOMATION),

@@ -8,7 +8,7 @@ use khactl_model::health::{Avoided, Observation};
 use khactl_model::state::{ClusterState, Host, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::demand::is_loaded;
+use super::demand::{is_loaded, is_slow};
 use super::report::host_text;
 use super::{Cause, Health};
 
@@ -28,6 +28,8 @@ const EPISODE_MS: u64 = 120_000;
 pub struct Treatment {
     pub avoided: BTreeMap<u64, Avoided>,
     pub spared: BTreeSet<u64>,
+    /// The host's own clients leave these for its own API server.
+    pub crowded: BTreeSet<u64>,
 }
 
 /// The inputs of the decision.
@@ -66,7 +68,7 @@ impl Backends {
         self.remember(cx);
         let mut treatment = Treatment {
             avoided: health.avoided(state, cx.own_id),
-            spared: BTreeSet::new(),
+            ..Treatment::default()
         };
         let evicted = std::mem::take(&mut self.evicted);
         for host in state
@@ -88,8 +90,21 @@ impl Backends {
             if cx.now_ms < self.recovering_until_ms || self.spares(cx, host, &mut permit) {
                 treatment.spared.insert(host.id);
             }
+            let why = "it is slow, and the local API server is not";
+            if self.is_crowded(cx, host) && permit(Action::ReturnLocalClients, &host.name, why) {
+                treatment.crowded.insert(host.id);
+            }
         }
         treatment
+    }
+
+    /// A controller that connected while its own API server was down stays with another. With kubeadm it could not, and that server's
+    /// overload would not cost it its Lease.
+    fn is_crowded(&self, cx: &BackendsCx<'_>, host: &Host) -> bool {
+        let slow = |id| cx.health.observation(id).map(is_slow);
+        cx.now_ms >= self.recovering_until_ms
+            && slow(host.id) == Some(true)
+            && slow(cx.own_id) == Some(false)
     }
 
     fn remember(&mut self, cx: &BackendsCx<'_>) {

@@ -71,6 +71,11 @@ pub fn is_strained(host: &Observation) -> bool {
     is_slow && has_etcd && !host.starting && !host.is_stalled()
 }
 
+/// Whether it is so strained that the balancers' checks time out.
+pub(super) fn is_slow(host: &Observation) -> bool {
+    is_strained(host) && figures(host).is_some_and(|own| own.check_ms >= SLOW_MS)
+}
+
 fn is_flooded(host: &Observation) -> bool {
     let mut users = host.diagnosis.busiest_users.iter();
     users.any(|(_, requests)| *requests >= FLOOD_REQUESTS)

@@ -109,6 +109,7 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
                     draining: avoided.is_some(),
                     evicted: avoided == Some(&Avoided::Evicted),
                     spared: cx.facts.is_paused,
+                    crowded: false,
                 }
             })
             .collect();
@@ -131,6 +132,7 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
                 || cx.facts.avoided.contains_key(&host.id),
             evicted: cx.facts.avoided.get(&host.id) == Some(&Avoided::Evicted),
             spared: cx.facts.spared.contains(&host.id),
+            crowded: cx.facts.crowded.contains(&host.id),
         })
         .collect()
 }
