@@ -1,5 +1,7 @@
 //! Cordons Nodes and evicts their Pods. Every call can be repeated.
 
+pub mod workloads;
+
 use http::Method;
 use serde::Deserialize;
 use serde_json::json;

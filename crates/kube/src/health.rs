@@ -2,6 +2,7 @@
 
 mod advice;
 mod backend;
+mod pressure;
 mod rollout;
 mod stateful_sets;
 
@@ -21,6 +22,7 @@ use backend::{Backend, Target};
 pub use advice::{
     hosts_without_node, ignored_policies, no_addons, node_restriction_dropped, routes_to_endpoints,
 };
+pub use pressure::exhausted_nodes;
 pub use rollout::Rollouts;
 pub use stateful_sets::stuck_stateful_sets;
 

@@ -1,13 +1,16 @@
 //! `khactl maintenance`. The command sets a mark and waits; the leader acts on the mark whether or not the command still runs.
 
 use khactl_errors::codes;
+use khactl_kube::drain::workloads;
 use khactl_model::state::TurnCommand;
+use khactl_plan::operation::evicted;
 use khactl_proto::v1;
 use std::time::Duration;
 
 use super::progress::{Progress, WAITING_EVERY};
 use super::{LOG_TIMEOUT, ProgressSender, caught_up};
 use crate::error::AgentError;
+use crate::pki::api_client::api;
 use crate::reconcile::workloads::drains::{self, DrainTimer, RETRY_INTERVAL};
 use crate::state::member::Member;
 use crate::status::cluster_status;
@@ -24,6 +27,7 @@ pub(crate) async fn set_maintenance(
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let (progress, name) = (Progress::new(sender), &request.host);
+    let was_marked = member.cluster.state().nodes.maintenance.contains_key(name);
     let command = TurnCommand::SetMaintenance {
         name: name.clone(),
         active: request.active,
@@ -33,6 +37,9 @@ pub(crate) async fn set_maintenance(
     caught_up(&member.cluster, CONTEXT, LOG_TIMEOUT).await?;
     if !request.active {
         await_uncordoned(member, &progress).await;
+        if was_marked && member.cluster.state().runs_etcd() {
+            Box::pin(await_workloads(member, name, &progress)).await;
+        }
         progress
             .done(&format!("{name} is not in maintenance"))
             .await;
@@ -100,7 +107,7 @@ pub(crate) async fn set_maintenance(
     Ok(())
 }
 
-/// Waits until a host in maintenance has no Pod left to evict. It evicts beside the leader, because only that reveals a refusal.
+/// Waits until a host in maintenance has no Pod or volume left. It evicts beside the leader, because only that reveals a refusal.
 /// Returns the Pods that remain because the host's kubelet is down.
 pub(super) async fn await_drained(
     member: &Member,
@@ -126,8 +133,18 @@ pub(super) async fn await_drained(
             ));
         };
         let remaining = drains::evict(member, name, since_ms).await;
+        let mut volume = None;
         if remaining.pods == 0 && remaining.stranded.is_empty() {
-            break;
+            let Some(cause) = drains::detaching(member, name).await else {
+                break;
+            };
+            if !timer.awaits_volumes(time::boot_ms()) {
+                progress
+                    .warn("drain", &format!("after two minutes, {cause}"))
+                    .await;
+                break;
+            }
+            volume = Some(cause);
         }
         let blocked = timer.blocked(&remaining, time::boot_ms());
         // A budget gets its time first, because the kubelet may only be restarting.
@@ -142,7 +159,7 @@ pub(super) async fn await_drained(
                 advice,
             ));
         }
-        let cause = remaining.overdue.or(remaining.refusal);
+        let cause = remaining.overdue.or(remaining.refusal).or(volume);
         let cause = cause.unwrap_or_else(|| "some of its Pods have not terminated".to_owned());
         let now = khactl_sys::clock::boottime();
         if progress.has_timed_out(began, now) {
@@ -155,6 +172,38 @@ pub(super) async fn await_drained(
         time::pause(RETRY_INTERVAL).await;
     }
     Ok(Vec::new())
+}
+
+/// Keeps a script from draining the next host before the workloads of this one are as ready as before.
+async fn await_workloads(member: &Member, name: &str, progress: &Progress<'_>) {
+    let began = khactl_sys::clock::boottime();
+    let (mut report_at, mut answered_at) = (began + WAITING_EVERY, began);
+    while !member.cluster.state().is_cordoned(name) {
+        let seen = match api(member).await {
+            Ok(client) => workloads::shortfall(&client, name).await.ok(),
+            Err(_) => None,
+        };
+        let now = khactl_sys::clock::boottime();
+        let cause = match seen {
+            Some(None) => return,
+            Some(Some(cause)) => {
+                answered_at = now;
+                cause
+            }
+            None => "the Kubernetes API does not list the workloads".to_owned(),
+        };
+        if now >= began + Duration::from_millis(evicted::WITHIN_MS)
+            || now >= answered_at + SETTLE_TIMEOUT
+        {
+            progress.warn("workloads", &cause).await;
+            return;
+        }
+        if now >= report_at {
+            report_at = now + WAITING_EVERY;
+            progress.waiting("workloads", &cause).await;
+        }
+        time::pause(RETRY_INTERVAL).await;
+    }
 }
 
 /// Keeps a command from returning before its hosts accept Pods again.

@@ -101,7 +101,19 @@ fn image(spec: &ClusterSpec, tag: &str) -> String {
     }
 }
 
+/// The cluster's records live for a second, so that a headless Service soon drops a lost Pod. The cache's last argument lifts its
+/// minimum of five seconds. Its `disable` option would need CoreDNS 1.9.4, and the version of a custom image is unknown.
 fn corefile(spec: &ClusterSpec) -> String {
+    let limits = " {\n        success 9984 30 1\n        denial 9984 30 1\n    }";
+    corefile_with(spec, 1, limits)
+}
+
+/// The default up to 0.4.0.
+pub(super) fn former_corefile(spec: &ClusterSpec) -> String {
+    corefile_with(spec, 30, "")
+}
+
+fn corefile_with(spec: &ClusterSpec, ttl_s: u8, cache_limits: &str) -> String {
     let domain = &spec.network.cluster_domain;
     format!(
         ".:53 {{
@@ -113,13 +125,13 @@ fn corefile(spec: &ClusterSpec) -> String {
     kubernetes {domain} in-addr.arpa ip6.arpa {{
         pods insecure
         fallthrough in-addr.arpa ip6.arpa
-        ttl 30
+        ttl {ttl_s}
     }}
     prometheus :9153
     forward . /etc/resolv.conf {{
         max_concurrent 1000
     }}
-    cache 30
+    cache 30{cache_limits}
     loop
     reload
     loadbalance

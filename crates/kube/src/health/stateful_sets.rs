@@ -7,19 +7,12 @@ use serde_json::Value;
 use super::problem;
 use crate::api::escape;
 use crate::node::Node;
+use crate::volumes::{items, text};
 use crate::{Api, ApiError};
 
 const UNSCHEDULED: &str = "/api/v1/pods?fieldSelector=spec.nodeName%3D";
 /// Each Pod costs a few requests and a line in the status.
 const PODS_MAX: usize = 20;
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
 
 /// A finding for each StatefulSet's Pod that the scheduler has refused. Those with [`codes::STATEFUL_SET_WAITS`] are advisories.
 pub async fn stuck_stateful_sets(api: &Api, nodes: &[Node]) -> Result<Vec<Problem>, ApiError> {

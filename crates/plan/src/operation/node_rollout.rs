@@ -13,7 +13,7 @@ use super::conflicts::{self, Wanted};
 use super::node_rejection::{self, REJECTED};
 use super::node_turns::{self, awaits_first_report};
 use super::rolling::READY_WITHIN_MS;
-use super::{Run, StepDef, TURN, Table, halt, record};
+use super::{Run, StepDef, TURN, Table, evicted, halt, record};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
 use crate::effect::Effect;
@@ -22,6 +22,8 @@ use crate::nodes::has_kubelet;
 const KIND: OperationKind = OperationKind::NodeRollout;
 /// The parameter with the id of the configuration. A pool whose configuration differs has one named `config/POOL`.
 const CONFIG: &str = "config";
+/// The step that ends a rollout which another replaces.
+pub(super) const SUPERSEDED: &str = "superseded";
 /// The shortest update. A Node's Ready condition may date from before the restart, and a kubelet revises it every ten seconds.
 pub(super) const SETTLE_MS: u64 = 15_000;
 
@@ -120,14 +122,14 @@ pub(super) fn follow_spec(cx: &ClusterCx<'_>) -> Step {
     let command = match cx.state.running(KIND) {
         Some((id, running)) if is_outdated(running) => record(
             id,
-            "superseded",
+            SUPERSEDED,
             StepState::Failed,
             "by a newer spec".to_owned(),
         ),
         // A node has only one turn in an operation.
         Some((id, running)) if running.step_began(REJECTED) && !running.paused => record(
             id,
-            "superseded",
+            SUPERSEDED,
             StepState::Failed,
             "by a new attempt".to_owned(),
         ),
@@ -239,7 +241,7 @@ fn would_ignore(report: &NodeReport, config: &NodeConfig) -> bool {
 
 fn begin_next(cx: &ClusterCx<'_>, id: u64) -> Step {
     // A node that has rejected its configuration goes first, so that no other is drained in vain. An unhealthy one is next, because
-    // that configuration may be its fix. The others follow pool by pool.
+    // that configuration may be its fix, as it may for one whose workloads have not recovered. The others follow pool by pool.
     let next = outdated(cx)
         .into_iter()
         .filter(|(name, ..)| node_turns::turn_of(cx, id, name).is_none())
@@ -249,6 +251,7 @@ fn begin_next(cx: &ClusterCx<'_>, id: u64) -> Step {
                 report.fetched_id != config.id,
                 report.rejected_id != config.id,
                 report.healthy,
+                !evicted::are_short(cx, name),
                 cx.state.pool_of(name),
             )
         });
@@ -259,7 +262,8 @@ fn begin_next(cx: &ClusterCx<'_>, id: u64) -> Step {
             .records
             .keys()
             .find(|name| awaits_first_report(cx, name));
-        return Step::wait_for(unheard.map(|name| node_turns::silent(name)));
+        return Step::wait_for(unheard.map(|name| node_turns::silent(name)))
+            .then(|| evicted::recovered(cx, id, None));
     };
     if would_ignore(report, config) {
         return Step::Wait(
@@ -285,6 +289,7 @@ fn begin_next(cx: &ClusterCx<'_>, id: u64) -> Step {
     let limit = node_turns::max_unavailable(cx, name, &unavailable);
     let last = unavailable.get(usize::from(limit) - 1);
     Step::wait_for(last.map(|other| format!("{name} is updated when {other} is healthy")))
+        .then(|| evicted::recovered(cx, id, Some(name)))
         .then(|| node_turns::begin(id, name, limit))
 }
 

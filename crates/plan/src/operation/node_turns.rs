@@ -1,7 +1,7 @@
 //! The turns in which a host is drained of its Pods, for reboots and node rollouts.
 //!
 //! ```text
-//! Begin -> cordon and evict -> Drained -> Start -> the host works -> Finish -> uncordon
+//! Begin -> cordon, evict and detach -> Drained -> Start -> the host works -> Finish -> uncordon -> the workloads recover
 //! ```
 //!
 //! The leader's agent makes the calls to the Kubernetes API, and proposes `Drained`.
@@ -54,7 +54,10 @@ pub(super) fn begin(operation: u64, name: &str, limit: u16) -> Step {
 /// In external mode, khactl has no access to the Kubernetes API.
 pub(super) fn drained(cx: &ClusterCx<'_>, name: &str, turn: &NodeTurn) -> Step {
     let evicts = !turn.drained && cx.state.runs_etcd();
-    Step::wait_for(evicts.then(|| format!("the Pods of {name} are being evicted")))
+    Step::wait_for(evicts.then(|| {
+        let volume = cx.nodes.detaching.get(name).cloned();
+        volume.unwrap_or_else(|| format!("the Pods of {name} are being evicted"))
+    }))
 }
 
 pub(super) fn start(operation: u64, name: &str, reboot_from: Option<String>) -> Step {

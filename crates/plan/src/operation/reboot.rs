@@ -11,7 +11,7 @@ use super::conflicts::{self, Wanted};
 use super::health::{RestartVerdict, check_host_restart, relies_on_unreliable, unready};
 use super::node_turns::{self, turn_of};
 use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction, Rolling};
-use super::{Run, StepDef, Table, advance, roles};
+use super::{Run, StepDef, Table, advance, evicted, roles};
 use crate::cluster::agreement;
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::membership::quorum::Group;
@@ -275,12 +275,18 @@ fn nodes(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     let targets = reboot_targets(record).filter(|name| {
         cx.state.nodes.records.contains_key(*name) && !cx.state.hosts.contains_key(*name)
     });
+    let mut has_next = false;
     node_turns::any(targets.map(|name| {
         match (turn_of(cx, id, name), cx.nodes.report(name, cx.now_ms)) {
             (Some(turn), _) if turn.finished => Step::Passed,
             (None, _) if current.len() >= usize::from(limit(name)) => Step::Passed,
             (_, None) => Step::Wait(node_turns::silent(name), None),
-            (None, Some(_)) => node_turns::begin(id, name, limit(name)),
+            (None, Some(_)) if has_next => Step::Passed,
+            (None, Some(_)) => {
+                has_next = true;
+                evicted::recovered(cx, id, Some(name))
+                    .then(|| node_turns::begin(id, name, limit(name)))
+            }
             (Some(turn), Some(_)) if turn.started => finish_when_ready(cx, name, turn),
             (Some(turn), Some(report)) => node_turns::drained(cx, name, turn)
                 .then(|| node_turns::start(id, name, Some(report.boot_id.clone()))),
@@ -327,10 +333,14 @@ fn members(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
         (None, None) => reboot_targets(record)
             .filter_map(|name| cx.state.hosts.get(name))
             .find(|host| turn_of(cx, id, &host.name).is_none())
-            .map_or(Step::Passed, |host| {
-                Step::wait_for(blocker(cx, record, host))
-                    .then(|| node_turns::begin(id, &host.name, 1))
-            }),
+            .map_or_else(
+                || evicted::recovered(cx, id, None),
+                |host| {
+                    Step::wait_for(blocker(cx, record, host))
+                        .then(|| evicted::recovered(cx, id, Some(host.name.as_str())))
+                        .then(|| node_turns::begin(id, &host.name, 1))
+                },
+            ),
     }
 }
 

@@ -166,6 +166,65 @@ fn resume(cluster: &mut FakeCluster) {
 }
 
 #[test]
+fn the_next_turn_waits_for_the_workloads_with_the_node_uncordoned() {
+    for reboots in [false, true] {
+        let mut cluster = with_nodes(1);
+        cluster.nodes.short.insert("n1".to_owned());
+        if reboots {
+            cluster.reboot_all().unwrap();
+        } else {
+            cluster.nodes.configure("second");
+        }
+        rounds(&mut cluster, 20);
+        assert_eq!(cluster.state.nodes.turns.len(), 1);
+        assert!(!cluster.state.is_cordoned("n1"));
+        cluster.nodes.short.clear();
+        finish(&mut cluster);
+        assert!(cluster.state.nodes.turns["n3"].finished);
+    }
+}
+
+#[test]
+fn workloads_that_seem_broken_only_pause_a_rollout_until_it_is_resumed() {
+    let mut cluster = with_nodes(1);
+    cluster.nodes.short = ["n1", "n3"].map(str::to_owned).into();
+    cluster.nodes.configure("second");
+    for updated in [1, 3] {
+        rounds(&mut cluster, 30);
+        cluster.wall_s += 301;
+        rounds(&mut cluster, 5);
+        let text = problem_text(&cluster, codes::OPERATION_HALTED);
+        assert!(text.contains(&format!("n{updated} is missing")), "{text}");
+        assert_eq!(cluster.nodes.running("second"), updated);
+        resume(&mut cluster);
+    }
+    finish(&mut cluster);
+}
+
+#[test]
+fn a_reboot_of_members_waits_for_workloads_but_does_not_pause_after_the_last() {
+    let mut cluster = FakeCluster::at_level(2, 3);
+    cluster.nodes.short = ["cp1", "cp2"].map(str::to_owned).into();
+    cluster.reboot_all().unwrap();
+    for (name, count) in [("cp2", 1), ("cp1", 3)] {
+        cluster.run_until(|cluster| {
+            cluster
+                .state
+                .nodes
+                .turns
+                .get(name)
+                .is_some_and(|turn| turn.finished)
+        });
+        rounds(&mut cluster, 5);
+        assert_eq!(cluster.state.nodes.turns.len(), count);
+        assert!(cluster.state.running(Kind::Reboot).is_some());
+        cluster.nodes.short.remove("cp2");
+    }
+    cluster.wall_s += 301;
+    finish(&mut cluster);
+}
+
+#[test]
 fn a_rejection_pauses_the_rollout_with_all_nodes_in_service_until_a_correction() {
     for limit in [1, 2] {
         let mut cluster = rejected_by(&["n1", "n2", "n3"], limit);

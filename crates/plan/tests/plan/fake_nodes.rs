@@ -32,6 +32,8 @@ pub(crate) struct FakeNodes {
     pub(crate) intolerant: BTreeSet<String>,
     /// They report that they have rejected it.
     pub(crate) rejecting: BTreeSet<String>,
+    /// The workloads that were evicted from them do not recover.
+    pub(crate) short: BTreeSet<String>,
     /// No drain completes.
     pub(crate) budget_blocks: bool,
     /// The members' reboot command has no effect.
@@ -116,6 +118,17 @@ impl FakeCluster {
             self.propose(FenceCommand::Settle { id: restore.id }.into());
         }
         let mut turns = self.state.nodes.turns.clone();
+        for (name, turn) in &turns {
+            let cause = self
+                .nodes
+                .short
+                .contains(name)
+                .then(|| format!("a Pod of {name} is missing"));
+            self.nodes
+                .facts
+                .shortfalls
+                .insert(name.clone(), (turn.operation, cause));
+        }
         turns.retain(|name, _| self.state.node_turn(name).is_some());
         for name in turns.keys() {
             let (nodes, pool) = (self.spec.nodes.as_ref(), self.state.pool_of(name));

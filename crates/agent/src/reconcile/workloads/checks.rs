@@ -6,8 +6,8 @@
 use khactl_errors::codes;
 use khactl_kube::builtin::KUBEADM;
 use khactl_kube::health::{self, Debounce, Rollouts};
-use khactl_kube::node;
 use khactl_kube::serving::{Approver, Reserved};
+use khactl_kube::{node, volumes};
 use khactl_model::state::Role;
 use khactl_model::status::Problem;
 use std::time::Duration;
@@ -31,6 +31,24 @@ fn publish(member: &Member, key: &'static str, problems: Option<Vec<Problem>>) {
     if let Some(problems) = problems {
         member.workloads.leader.send_modify(|view| {
             view.problems.insert(key, problems);
+        });
+    }
+}
+
+/// Publishes the findings with the code `advisory` as advisories, and the others as problems.
+fn publish_both(
+    member: &Member,
+    key: &'static str,
+    findings: Option<Vec<Problem>>,
+    advisory: &str,
+) {
+    if let Some(findings) = findings {
+        let (advisories, problems) = findings
+            .into_iter()
+            .partition(|found| found.code == advisory);
+        member.workloads.leader.send_modify(|view| {
+            view.problems.insert(key, problems);
+            view.advisories.insert(key, advisories);
         });
     }
 }
@@ -64,6 +82,7 @@ pub(super) async fn approve_certificates(member: &Member) {
 pub(super) async fn survey(member: &Member) {
     let (mut debounce, mut current) = (Debounce::default(), CurrentSpec::default());
     let (mut rollouts, mut stuck) = (Rollouts::default(), Debounce::default());
+    let mut unmounted = Debounce::default();
     let mut interval = survey_interval(0);
     loop {
         time::pause(interval).await;
@@ -75,6 +94,15 @@ pub(super) async fn survey(member: &Member) {
             continue;
         };
         interval = survey_interval(nodes.len());
+        publish(member, "pressure", Some(health::exhausted_nodes(&nodes)));
+        if let Ok(findings) = Box::pin(volumes::waiting_pods(&api, time::now_s())).await {
+            publish_both(
+                member,
+                "volumes",
+                unmounted.confirm(findings),
+                codes::POD_CLAIM_UNBOUND,
+            );
+        }
         let state = member.cluster.state();
         let Some(spec) = current.of(&state) else {
             continue;
@@ -84,15 +112,13 @@ pub(super) async fn survey(member: &Member) {
                 view.advisories.insert("policies", advisories);
             });
         }
-        if let Ok(findings) = health::stuck_stateful_sets(&api, &nodes).await
-            && let Some(findings) = stuck.confirm(findings)
-        {
-            let is_advisory = |found: &Problem| found.code == codes::STATEFUL_SET_WAITS;
-            let (advisories, problems) = findings.into_iter().partition(is_advisory);
-            member.workloads.leader.send_modify(|view| {
-                view.problems.insert("stateful-sets", problems);
-                view.advisories.insert("stateful-sets", advisories);
-            });
+        if let Ok(findings) = health::stuck_stateful_sets(&api, &nodes).await {
+            publish_both(
+                member,
+                "stateful-sets",
+                stuck.confirm(findings),
+                codes::STATEFUL_SET_WAITS,
+            );
         }
         if let Err(error) = rollouts
             .pass(&api, &state.manifests, &nodes, time::now_s())

@@ -1,10 +1,11 @@
 //! On the leader: cordons and drains the hosts that have a turn or are in maintenance, and uncordons them afterwards.
 
 use khactl_errors::codes;
-use khactl_kube::ApiError;
 use khactl_kube::drain::{self, Remaining};
+use khactl_kube::{ApiError, volumes};
 use khactl_model::state::{ClusterState, TurnCommand};
 use khactl_model::status::Problem;
+use khactl_plan::operation::evicted::work_began_ms;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// A budget also refuses evictions while the replacement of the last Pod starts.
 const BLOCKED_MS: u64 = 120_000;
+/// The longest wait for volumes. The storage controller may be among the evicted Pods, and fit on no other node.
+const DETACH_MS: u64 = 120_000;
 const NAMES_MAX: usize = 20;
 
 /// Tells a blocked drain from a slow one.
@@ -26,9 +29,16 @@ const NAMES_MAX: usize = 20;
 pub(crate) struct DrainTimer {
     /// How many Pods were left, and since when.
     unchanged: Option<(usize, u64)>,
+    /// Since when only volumes have been left.
+    detaching_ms: Option<u64>,
 }
 
 impl DrainTimer {
+    /// Whether the drain still waits for its volumes. The first call starts the time.
+    pub(crate) fn awaits_volumes(&mut self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(*self.detaching_ms.get_or_insert(now_ms)) < DETACH_MS
+    }
+
     /// The refusal, once no Pod has left for [`BLOCKED_MS`].
     pub(crate) fn blocked(&mut self, remaining: &Remaining, now_ms: u64) -> Option<String> {
         self.unchanged
@@ -146,12 +156,21 @@ pub(super) async fn run(member: &Member) {
             RETRY_INTERVAL
         };
         let (mut problems, mut advisories) = (Vec::new(), Vec::new());
+        let mut attached = BTreeMap::new();
         for (name, cordon) in wanted.iter().filter(|(_, cordon)| cordon.evicts) {
             let remaining = evict(member, name, cordon.since_ms).await;
             let timer = timers.entry(name.clone()).or_default();
             let blocked = timer.blocked(&remaining, time::boot_ms());
             // A turn does not wait for stranded Pods, because its update or reboot may be what repairs their kubelet.
             if let Some(operation) = cordon.awaited_by.filter(|_| remaining.pods == 0) {
+                if let Some(cause) = detaching(member, name).await {
+                    if timer.awaits_volumes(time::boot_ms()) {
+                        attached.insert(name.clone(), cause);
+                        interval = RETRY_INTERVAL;
+                        continue;
+                    }
+                    tracing::warn!(%cause, "a drain no longer waits for its volumes");
+                }
                 if !report_drained(member, operation, name).await {
                     interval = RETRY_INTERVAL;
                 }
@@ -170,6 +189,11 @@ pub(super) async fn run(member: &Member) {
             };
             list.extend(obstacle(name, remaining, blocked));
         }
+        member.nodes.send_if_modified(|facts| {
+            let changed = facts.detaching != attached;
+            facts.detaching = attached;
+            changed
+        });
         member.workloads.leader.send_modify(|view| {
             view.problems.insert("drains", problems);
             view.advisories.insert("drains", advisories);
@@ -197,11 +221,34 @@ async fn report_drained(member: &Member, operation: u64, name: &str) -> bool {
         .is_ok()
 }
 
+/// Why the volumes of a host's evicted Pods cannot be attached elsewhere yet.
+pub(crate) async fn detaching(member: &Member, name: &str) -> Option<String> {
+    if let Ok(client) = api(member).await
+        && let Ok(cause) = Box::pin(volumes::detaching(&client, name)).await
+    {
+        return cause;
+    }
+    Some(format!(
+        "the Kubernetes API does not list the volumes of {name}"
+    ))
+}
+
 /// One pass of a drain. A failed call counts as a Pod that cannot be evicted, without the API's own text.
 pub(crate) async fn evict(member: &Member, name: &str, since_ms: i64) -> Remaining {
+    let began_ms = work_began_ms(&member.cluster.state(), name).unwrap_or(since_ms);
+    let pass = |client: khactl_kube::Api| async move {
+        drain::workloads::record(
+            &client,
+            name,
+            since_ms / 1000,
+            began_ms.min(since_ms) / 1000,
+        )
+        .await?;
+        drain::drain(&client, name, since_ms / 1000, time::now_s()).await
+    };
     let cause = match api(member).await {
         Err(error) => error.cause,
-        Ok(client) => match drain::drain(&client, name, since_ms / 1000, time::now_s()).await {
+        Ok(client) => match Box::pin(pass(client)).await {
             Ok(remaining) => return remaining,
             Err(ApiError::Rejected { code, .. }) => {
                 format!("the Kubernetes API answers with HTTP status {code}")
@@ -235,6 +282,13 @@ pub(crate) async fn uncordon(member: &Member) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_volume_that_never_detaches_holds_a_drain_for_two_minutes() {
+        let mut timer = DrainTimer::default();
+        let waits = [500_000, 619_999, 620_000].map(|now_ms| timer.awaits_volumes(now_ms));
+        assert_eq!(waits, [true, true, false]);
+    }
 
     #[test]
     fn a_long_list_of_pods_is_cut() {
