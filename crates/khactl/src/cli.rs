@@ -3,6 +3,7 @@
 mod backup;
 mod bundle;
 mod cluster;
+mod help;
 mod host;
 mod keys;
 mod kubectl;
@@ -14,6 +15,7 @@ mod new_spec;
 mod node_list;
 mod node_move;
 mod reboot;
+mod suggestion;
 mod token;
 mod upgrade;
 
@@ -49,6 +51,7 @@ pub use new_spec::{ConfigInitArgs, NewSpecArgs, Vip, requested_minor};
 pub use node_list::{CheckFencingArgs, FenceArgs, NodeCommand};
 pub use node_move::NodeMoveArgs;
 pub use reboot::{MaintenanceArgs, MaintenanceCommand, RebootArgs};
+pub(crate) use suggestion::with_suggestion;
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 pub use upgrade::{UpgradeArgs, UpgradeCommand, UpgradeTarget};
 
@@ -58,6 +61,7 @@ pub const SOCKET: &str = "/run/khactl/khad.sock";
 /// Create and operate a highly available Kubernetes control plane on Linux hosts.
 #[derive(Debug, Parser)]
 #[command(name = "khactl", version, max_term_width = 100)]
+#[command(help_template = help::template(), after_help = help::KHACTL)]
 pub struct Cli {
     /// The agent's Unix socket on this host
     #[arg(
@@ -124,6 +128,7 @@ pub enum Command {
     /// Check this host and, optionally, a spec, without changing anything
     Preflight(PreflightArgs),
     /// Create a cluster with this host as its first member; rerun to resume
+    #[command(after_help = help::INIT)]
     Init(InitArgs),
     /// Join this host to a cluster; rerun to resume
     Join(JoinArgs),
@@ -138,6 +143,7 @@ pub enum Command {
     /// Restart a component, one host at a time; rerun to follow a restart in progress
     Restart(RestartArgs),
     /// Drain and reboot members and nodes in turn, without endangering a quorum
+    #[command(after_help = help::REBOOT)]
     Reboot(RebootArgs),
     /// Take a host out of service for planned work, or return it
     #[command(subcommand)]
@@ -161,7 +167,7 @@ pub enum Command {
     Manifests(ManifestsCommand),
     /// Show the cluster's status, its problems and how to fix them
     Status(StatusArgs),
-    /// Show the links between the members, each member's disk, CPU and gateway, and the pod network
+    /// Show the members' links, disks, CPUs and gateways, and the pod network
     Network,
     /// Show and manage the nodes that khactl runs
     #[command(subcommand)]
@@ -172,8 +178,8 @@ pub enum Command {
     /// Transfer the agents' Raft leadership
     #[command(subcommand)]
     Leader(LeaderCommand),
-    /// Generate a spec, or show and change the spec of a running cluster
-    #[command(subcommand)]
+    /// Generate or validate a spec, or show and change the spec of a running cluster
+    #[command(subcommand, after_help = help::CONFIG)]
     Config(ConfigCommand),
     /// Upgrade Kubernetes and etcd, or complete an upgrade of khactl
     #[command(subcommand)]
@@ -189,14 +195,14 @@ pub enum Command {
     Bundle(BundleCommand),
     /// Print a kubeconfig that reaches the API through the endpoint or the VIP
     Kubeconfig(KubeconfigArgs),
-    /// Run the bundle's kubectl as the administrator, with a certificate that lasts an hour
+    /// Run the bundle's kubectl as the administrator; its certificate lasts an hour
     #[command(disable_help_flag = true)]
     Kubectl(KubectlArgs),
     /// Print the log of a component or of khad
     Logs(LogsArgs),
     /// Show the history of failovers, restarts, repairs and changes
     Events(EventsArgs),
-    /// Show which automatic actions are on, were taken lately or are held back; or pause them
+    /// Show which automatic actions are on, were taken or are held back, or pause them
     Automation {
         #[command(subcommand)]
         command: Option<AutomationCommand>,

@@ -17,14 +17,14 @@ mod timestamp;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use crate::cli::{Cli, Format};
+use crate::cli::{Cli, Format, with_suggestion};
 
 /// Runs one command line; what it prints and the exit code are the documented ones.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let cli = match Cli::read(&arguments) {
         Ok(cli) => cli,
-        Err(error) => return usage(&error, &arguments),
+        Err(error) => return usage(&with_suggestion(error, &arguments), &arguments),
     };
     let format = cli.output;
     match commands::run(&cli) {

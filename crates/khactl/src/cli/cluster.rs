@@ -78,6 +78,15 @@ pub struct TransferArgs {
 pub enum ConfigCommand {
     /// Print a commented spec with the recommended settings; needs no agent
     Init(ConfigInitArgs),
+    /// Report the mistakes in a spec file; needs no agent and no root
+    Validate {
+        /// The spec file, or - for standard input
+        #[arg(short, long, value_name = "FILE")]
+        file: PathBuf,
+        /// Print the effective spec, including defaults
+        #[arg(long)]
+        print: bool,
+    },
     /// Print the active spec, including defaults
     Show,
     /// Compare a spec with the active one, and mark changes that a running cluster does not allow

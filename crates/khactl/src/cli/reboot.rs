@@ -21,6 +21,9 @@ pub struct RebootArgs {
     /// Proceed in a cluster that is too small to stay available during a member's reboot
     #[arg(long)]
     pub accept_interruption: bool,
+    /// Run the checks and show the hosts in their order, without draining or rebooting any
+    #[arg(long)]
+    pub dry_run: bool,
     /// How long to wait for completion
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = timespan::parse)]
     pub timeout: Duration,

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use khactl_errors::codes;
+use khactl_model::spec::OfflineSpec;
 use khactl_proto::v1::apply_config_request::Mode;
 use khactl_proto::v1::{
     ApplyConfigRequest, ApplyConfigResponse, ConfigChange, ReadConfigRequest, SpecRevision,
@@ -15,7 +16,7 @@ use crate::cli::{ConfigCommand, ConfigInitArgs, Format};
 use crate::commands::{new_spec, spec_file};
 use crate::connection::Agent;
 use crate::failure::Failure;
-use crate::output::{Output, bytes, table};
+use crate::output::{Output, bytes, table, warn};
 use crate::refusal::failure;
 
 const SHOW: &str = "show the spec";
@@ -68,6 +69,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     match command {
         ConfigCommand::Init(args) => init(args, output),
+        ConfigCommand::Validate { file, print } => validate(file, *print, output),
         ConfigCommand::Show => show(agent, output).await,
         ConfigCommand::History => history(agent, output).await,
         ConfigCommand::Diff { file } => {
@@ -100,6 +102,33 @@ fn init(args: &ConfigInitArgs, output: Output) -> Result<(), Failure> {
         Format::Table | Format::Yaml => bytes(yaml.as_bytes()),
         Format::Json => output.show(&json!({"spec": yaml}), String::new),
     }
+}
+
+fn validate(path: &Path, print: bool, output: Output) -> Result<(), Failure> {
+    let (text, file) = spec_file::read(path)?;
+    let spec = OfflineSpec::parse(&text).map_err(|problems| {
+        Failure::new(
+            problems.code(),
+            "validate the spec",
+            problems.in_file(file.as_str()),
+            "correct the spec, then run the command again",
+        )
+    })?;
+    let warnings = spec.warnings.iter().map(|one| format!("{file}:{one}"));
+    let warnings: Vec<_> = warnings.collect();
+    for warning in &warnings {
+        warn(warning);
+    }
+    let mut result = json!({"valid": true, "warnings": warnings});
+    if print {
+        if output.format != Format::Json {
+            return bytes(spec.yaml.as_bytes());
+        }
+        result["spec"] = spec.yaml.into();
+    }
+    output.show(&result, || {
+        format!("{file} is valid; `khactl preflight` also checks a host, its bundles and its files")
+    })
 }
 
 fn of_file(path: &Path, mode: Mode) -> Result<ApplyConfigRequest, Failure> {

@@ -1,22 +1,35 @@
 //! `khactl reboot` and `khactl maintenance`.
 
 use khactl_errors::codes;
-use khactl_proto::v1::{RebootRequest, SetMaintenanceRequest};
+use khactl_proto::v1::{RebootPlan, RebootRequest, SetMaintenanceRequest};
+use serde_json::json;
 
 use crate::cli::{MaintenanceCommand, RebootArgs};
 use crate::commands::operation;
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::refusal;
 
 pub(super) async fn run(agent: &Agent, args: &RebootArgs, output: Output) -> Result<(), Failure> {
     let mut client = agent.hosts().await?;
-    let answer = client.reboot(RebootRequest {
+    let request = RebootRequest {
         hosts: args.hosts.clone(),
         all: args.all,
         if_required: args.if_required,
         accept_interruption: args.accept_interruption,
-    });
+    };
+    if args.dry_run {
+        let plan = client
+            .plan_reboot(request)
+            .await
+            .map_err(|status| refusal::failure(agent, "plan the reboot", &status))?
+            .into_inner();
+        let result =
+            json!({"hosts": plan.hosts, "skipped": plan.skipped, "operation": plan.operation});
+        return output.show(&result, || render(&plan));
+    }
+    let answer = client.reboot(request);
     let outcome = operation::follow("reboot", agent, answer, args.timeout, output).await;
     outcome.map_err(|mut failure| {
         if [codes::AGENT_DISCONNECTED, codes::COMMAND_TIMED_OUT, codes::STEP_TIMED_OUT].contains(&failure.code.as_str()) {
@@ -25,6 +38,23 @@ pub(super) async fn run(agent: &Agent, args: &RebootArgs, output: Output) -> Res
         }
         failure
     })
+}
+
+fn render(plan: &RebootPlan) -> String {
+    let hosts = plan.hosts.join(", ");
+    let mut lines = vec![match plan.operation {
+        0 if hosts.is_empty() => "no host needs a reboot".to_owned(),
+        0 => format!("would drain and reboot, in this order: {hosts}"),
+        id => format!("would follow operation {id}, which is rebooting {hosts}"),
+    }];
+    if !plan.skipped.is_empty() {
+        let skipped = plan.skipped.join(", ");
+        lines.push(format!(
+            "would skip, because silent or in maintenance: {skipped}"
+        ));
+    }
+    lines.push("nothing was changed".to_owned());
+    lines.join("\n")
 }
 
 pub(super) async fn maintenance(

@@ -1,4 +1,4 @@
-//! Reads the spec file, which is sent verbatim for the agent to validate.
+//! Reads the spec file, whose text is sent unchanged for the agent to validate.
 
 use std::path::Path;
 
@@ -38,7 +38,7 @@ pub(super) fn read(path: &Path) -> Result<(String, String), Failure> {
         let cause = format!("it is too large for a spec: {size} bytes");
         return Err(failure(cause, input::CHECK_CONTENT));
     }
-    let text = String::from_utf8(std::fs::read(path).map_err(unreadable)?)
-        .map_err(|_| failure("the file is not UTF-8 text".into(), input::CHECK_CONTENT))?;
+    let text = khactl_model::text::decode(&std::fs::read(path).map_err(unreadable)?)
+        .map_err(|error| failure(error.to_string(), input::CHECK_CONTENT))?;
     Ok((text, name))
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::pod_settings::{label_key, label_value};
-use super::{ClusterSpec, ExtraArgs, scalars};
+use super::{ClusterSpec, ExtraArgs, MaxUnavailable, scalars};
 
 /// `spec.nodes`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -28,9 +28,10 @@ pub struct NodesSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(range(min = 1000, max = 65000)))]
     pub mtu: Option<u16>,
-    /// How many nodes an upgrade, a configuration change or a reboot drains at the same time, from 1 to 1000.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 1000), extend("default" = 1)))]
-    pub max_unavailable: u16,
+    /// How many nodes an upgrade, a configuration change or a reboot drains at the same time: 1 to 1000, or a percentage of the nodes
+    /// that are not members, rounded down to at least one. A percentage requires feature level 4.
+    #[cfg_attr(feature = "schema", schemars(schema_with = "super::schema::max_unavailable", extend("default" = 1)))]
+    pub max_unavailable: MaxUnavailable,
     /// Whether each node reserves memory and CPU for its system and the control plane, and stops its Pods before a shutdown. A change
     /// drains and updates the nodes. Unset, it is off, and the status has an advisory. Requires feature level 3.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -52,16 +53,17 @@ pub struct NodesSpec {
     /// Labels of every node that khactl runs.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Taints of every node that khactl runs, each as `KEY:EFFECT` or `KEY=VALUE:EFFECT`.
+    /// Taints of every node that khactl runs, each as `KEY:EFFECT`, `KEY=VALUE:EFFECT`, or a mapping with `key`, `value` and `effect`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&["dedicated=batch:NoSchedule"]))))]
+    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::taint())))]
     pub taints: Vec<String>,
     /// For a registry such as `docker.io`, the URL of a mirror that containerd tries first.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["https://mirror.example.org"]))))]
     pub registry_mirrors: BTreeMap<String, String>,
     /// For a registry's `HOST` or `HOST:PORT`, its mirrors, certificates and login. `init` and `config apply` read the files on the
-    /// member that runs them. A change drains no node. Requires feature level 3.
+    /// member that runs them. A change drains no node. Requires feature level 3. From level 4, the entry `"*"` has the mirrors of
+    /// all other registries.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub registries: BTreeMap<String, super::RegistrySpec>,
     /// The proxy for image pulls. Without it, khanode's environment applies. A change drains no node. Requires feature level 3.
@@ -146,7 +148,6 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
     ];
     let nodes = r.section(spec, "nodes", &known);
     let advice = "Write the directory that `khactl bundle import` prints for a bundle from `khactl bundle create --nodes`.";
-    let count = scalars::number("a node count", 1_u16..=1_000);
     let network = r.value(&nodes, "network", PodNetwork::Builtin, network);
     Some(NodesSpec {
         bundle: r
@@ -160,14 +161,19 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
         ),
         network,
         mtu: r.optional(&nodes, "mtu", |scalar| mtu(scalar, network)),
-        max_unavailable: r.value(&nodes, "maxUnavailable", 1, count),
+        max_unavailable: r.value(
+            &nodes,
+            "maxUnavailable",
+            MaxUnavailable::Count(1),
+            MaxUnavailable::read,
+        ),
         containerd: super::containerd::read(r, &nodes),
         fencing: super::fencing::read(r, &nodes),
         protect_hosts: r.optional(&nodes, "protectHosts", scalars::flag),
         kubelet: super::kubelet_args::read(r, &nodes),
         pools: super::pools::read(r, &nodes),
         labels: r.map(&nodes, "labels", label_key, label_value),
-        taints: r.list(&nodes, "taints", taint).unwrap_or_default(),
+        taints: super::taints::read(r, &nodes),
         registry_mirrors: r.map(&nodes, "registryMirrors", registry, mirror),
         registries: super::registries::read(r, &nodes),
         proxy: super::proxy::read(r, &nodes),
@@ -199,29 +205,6 @@ fn mtu(scalar: Scalar<'_>, network: PodNetwork) -> Result<u16, Refusal> {
     scalars::number("an MTU in bytes", NodesSpec::MTU_MIN..=65_000)(scalar)
 }
 
-/// The key, value and effect of a taint in kubectl's notation.
-pub fn split_taint(text: &str) -> Option<(&str, &str, &str)> {
-    let (pair, effect) = text.split_once(':')?;
-    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-    matches!(effect, "NoSchedule" | "PreferNoSchedule" | "NoExecute")
-        .then_some((key, value, effect))
-}
-
-pub(super) fn taint(scalar: Scalar<'_>) -> Result<String, Refusal> {
-    let advice = "Write KEY:EFFECT or KEY=VALUE:EFFECT, with the effect NoSchedule, PreferNoSchedule or NoExecute.";
-    let (key, value, _) =
-        split_taint(scalar.text).ok_or_else(|| Refusal::malformed("is not a taint", advice))?;
-    label_key(Scalar {
-        text: key,
-        plain: false,
-    })?;
-    label_value(Scalar {
-        text: value,
-        plain: false,
-    })?;
-    Ok(scalar.text.to_owned())
-}
-
 /// It becomes a directory name on the nodes.
 fn registry(scalar: Scalar<'_>) -> Result<String, Refusal> {
     let (host, port) = scalar.text.split_once(':').unwrap_or((scalar.text, "443"));
@@ -230,7 +213,7 @@ fn registry(scalar: Scalar<'_>) -> Result<String, Refusal> {
     }
     Err(Refusal::malformed(
         "is not a registry",
-        "Write HOST or HOST:PORT, for example docker.io.",
+        "Write HOST or HOST:PORT, for example docker.io. A mirror for all registries belongs in the entry \"*\" of spec.nodes.registries.",
     ))
 }
 

@@ -10,8 +10,8 @@ use super::fields::{Fields, Reader};
 use super::pod_settings::{label_key, label_value};
 use super::problem::Code;
 use super::{
-    ClusterSpec, ContainerdSpec, ExtraArgs, KubeletSpec, NodesSpec, addons, containerd,
-    kubelet_args, nodes, scalars,
+    ClusterSpec, ContainerdSpec, ExtraArgs, KubeletSpec, MaxUnavailable, NodesSpec, addons,
+    containerd, kubelet_args, scalars, taints,
 };
 
 /// The label with a Node's pool. The API server does not let a kubelet set a label with this prefix.
@@ -27,15 +27,19 @@ pub struct PoolSpec {
     /// The directory of the pool's node bundle, which may be for another CPU architecture.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bundle: Option<String>,
-    /// The most nodes that are drained at the same time while one of this pool is, from 1 to 1000.
+    /// The most nodes that are drained at the same time while one of this pool is: 1 to 1000, or a percentage of the pool's nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 1000)))]
-    pub max_unavailable: Option<u16>,
+    #[cfg_attr(
+        feature = "schema",
+        schemars(schema_with = "super::schema::max_unavailable")
+    )]
+    pub max_unavailable: Option<MaxUnavailable>,
     /// Added to `spec.nodes.labels`. A label replaces one with the same key.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// Added to `spec.nodes.taints`. A taint replaces one with the same key and effect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::taint())))]
     pub taints: Vec<String>,
     /// Settings for the pool's kubelets.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,9 +83,16 @@ impl NodesSpec {
             .unwrap_or(&self.bundle)
     }
 
-    pub fn max_unavailable_for(&self, pool: Option<&str>) -> u16 {
-        pool.and_then(|name| self.pools.get(name)?.max_unavailable)
-            .unwrap_or(self.max_unavailable)
+    /// The limit for a node of that pool. `size` counts the nodes of a pool or, given `None`, of the cluster.
+    pub fn max_unavailable_for(
+        &self,
+        pool: Option<&str>,
+        size: impl FnOnce(Option<&str>) -> usize,
+    ) -> u16 {
+        match pool.and_then(|name| self.pools.get(name)?.max_unavailable) {
+            Some(own) => own.of(|| size(pool)),
+            None => self.max_unavailable.of(|| size(None)),
+        }
     }
 }
 
@@ -170,12 +181,11 @@ fn pool(r: &mut Reader, fields: &Fields<'_>) -> PoolSpec {
         config: addons::config(r, &section),
         extra_args: kubelet_args::arguments(r, &section),
     };
-    let count = scalars::number("a node count", 1_u16..=1_000);
     PoolSpec {
         bundle: r.optional(fields, "bundle", scalars::absolute_path),
-        max_unavailable: r.optional(fields, "maxUnavailable", count),
+        max_unavailable: r.optional(fields, "maxUnavailable", MaxUnavailable::read),
         labels: r.map(fields, "labels", label_key, label_value),
-        taints: r.list(fields, "taints", nodes::taint).unwrap_or_default(),
+        taints: taints::read(r, fields),
         kubelet: (kubelet != PoolKubeletSpec::default()).then_some(kubelet),
         containerd: containerd::read(r, fields),
     }
@@ -207,7 +217,10 @@ mod tests {
         assert_eq!(ClusterSpec::parse_stored(&spec.to_yaml()).unwrap(), spec);
         let gpu = spec.for_pool(Some("gpu")).unwrap();
         let nodes = gpu.nodes.as_ref().unwrap();
-        assert_eq!((nodes.bundle.as_str(), nodes.max_unavailable), ("/gpu", 3));
+        assert_eq!(
+            (nodes.bundle.as_str(), nodes.max_unavailable),
+            ("/gpu", MaxUnavailable::Count(3))
+        );
         assert_eq!(
             json!(nodes.labels),
             json!({"site": "a", "tier": "gpu", POOL_LABEL: "gpu"})

@@ -24,7 +24,7 @@ pub struct ProxySpec {
     #[cfg_attr(feature = "schema", schemars(example = &"http://proxy.example.org:3128"))]
     pub https: Option<String>,
     /// Names, domains, addresses and ranges that are reached directly. khactl adds loopback, the node's address, the VIPs, the
-    /// endpoint, the pod and Service ranges, and the cluster's domain.
+    /// endpoint, the pod and Service ranges, and the cluster's domain. Entries may also be separated by commas, as in `NO_PROXY`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&[".example.org"]))))]
     pub no_proxy: Vec<String>,
@@ -78,7 +78,10 @@ pub(super) fn read(r: &mut Reader, nodes: &Fields<'_>) -> Option<Box<ProxySpec>>
     Some(Box::new(ProxySpec {
         http: r.optional(&section, "http", url),
         https: r.optional(&section, "https", url),
-        no_proxy: r.list(&section, "noProxy", exception).unwrap_or_default(),
+        no_proxy: r
+            .list(&section, "noProxy", exceptions)
+            .unwrap_or_default()
+            .concat(),
         username: r.optional(&section, "username", username),
         password_file: r.optional(&section, "passwordFile", scalars::absolute_path),
     }))
@@ -94,12 +97,23 @@ fn url(scalar: Scalar<'_>) -> Result<String, Refusal> {
     ))
 }
 
-fn exception(scalar: Scalar<'_>) -> Result<String, Refusal> {
-    if ProxySpec::is_exception(scalar.text) {
-        return Ok(scalar.text.to_owned());
-    }
+/// Splits at commas, so that the stored spec has a list, which every version reads.
+fn exceptions(scalar: Scalar<'_>) -> Result<Vec<String>, Refusal> {
+    let entries = scalar.text.split(',').map(str::trim_ascii);
+    let entries = entries.filter(|entry| !entry.is_empty());
+    let Some(wrong) = entries
+        .clone()
+        .position(|entry| !ProxySpec::is_exception(entry))
+    else {
+        return Ok(entries.map(str::to_owned).collect());
+    };
+    let subject = if scalar.text.contains(',') {
+        format!("is invalid: its entry {} ", wrong + 1)
+    } else {
+        String::new()
+    };
     Err(Refusal::malformed(
-        "is not a name, a domain, an address or a range",
+        format!("{subject}is not a name, a domain, an address or a range"),
         "Write a list, for example [registry.example.org, .example.org, 10.0.0.0/8].",
     ))
 }
@@ -120,6 +134,18 @@ mod tests {
     }
 
     #[test]
+    fn exceptions_with_commas_are_stored_as_a_list() {
+        let stored = |text: &str| {
+            parse(&format!("proxy: {{https: 'http://p', noProxy: {text}}}"))
+                .unwrap()
+                .to_yaml()
+        };
+        for text in ["'a, .b,10.0.0.0/8,'", "['a,.b', 10.0.0.0/8]"] {
+            assert_eq!(stored(text), stored("[a, .b, 10.0.0.0/8]"));
+        }
+    }
+
+    #[test]
     fn a_proxy_that_https_would_bypass_has_a_warning() {
         let spec = parse("proxy: {http: 'http://p'}").unwrap();
         assert_eq!(spec.warnings()[0].path, "spec.nodes.proxy.https");
@@ -132,7 +158,7 @@ mod tests {
             ("https: 'p:3128'", "https"),
             ("https: 'http://a:c4nary@p'", "https"),
             ("https: 'http://a:1/c4nary@p'", "https"),
-            ("https: 'http://p', noProxy: ['a,b']", "noProxy[0]"),
+            ("https: 'http://p', noProxy: ['a,b c']", "noProxy[0]"),
             ("https: 'http://p', noProxy: [10.0.0.0/33]", "noProxy[0]"),
             ("https: 'http://p', username: a", "passwordFile"),
         ] {

@@ -9,6 +9,9 @@ use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::problem::Code;
 use super::{ClusterSpec, scalars};
 
+/// The entry with the mirrors of every registry that has no mirrors or certificates of its own. Requires feature level 4.
+pub const ANY_REGISTRY: &str = "*";
+
 /// One entry of `spec.nodes.registries`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -48,7 +51,19 @@ pub(super) fn read(r: &mut Reader, nodes: &Fields<'_>) -> BTreeMap<String, Regis
     ];
     let mut registries = BTreeMap::new();
     for (name, section) in r.named_sections(nodes, "registries", &known) {
-        if !is_authority(&name) {
+        if name == ANY_REGISTRY {
+            if let Some(field) = known
+                .into_iter()
+                .find(|field| *field != "mirrors" && section.has(field))
+            {
+                r.problem(
+                    &section.path(field),
+                    Code::Exclusive,
+                    "the entry for all registries can have only mirrors",
+                    "Put certificates and logins into an entry with the name of the mirror or registry.",
+                );
+            }
+        } else if !is_authority(&name) {
             r.problem(
                 &format!("{}.{name}", nodes.path("registries")),
                 Code::Malformed,
@@ -190,6 +205,8 @@ pub(super) mod tests {
             ("'..': {}", ".."),
             ("'r/project': {}", "r/project"),
             ("'r:0': {}", "r:0"),
+            ("'*.test': {}", "*.test"),
+            ("'*': {username: a, passwordFile: /p}", "*.username"),
             ("r: {mirrors: [m.test]}", "r.mirrors[0]"),
             ("r: {mirrors: ['https://a:c4nary@m.test']}", "r.mirrors[0]"),
             ("r: {mirrors: ['https://m.test/a?c4nary']}", "r.mirrors[0]"),

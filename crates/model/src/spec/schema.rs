@@ -75,6 +75,16 @@ pub(super) fn cidrs(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({"type": ["string", "array"], "items": {"type": "string"}, "maxItems": 2})
 }
 
+/// A number of nodes, or a percentage.
+pub(super) fn max_unavailable(_: &mut SchemaGenerator) -> Schema {
+    schemars::json_schema!({"type": ["integer", "string"], "minimum": 1, "maximum": 1000, "pattern": "^([1-9][0-9]?|100)%$", "examples": [2, "25%"]})
+}
+
+/// A taint in kubectl's notation, or as a mapping.
+pub(super) fn taint() -> Value {
+    json!({"type": ["string", "object"], "required": ["key", "effect"], "examples": ["dedicated=batch:NoSchedule"]})
+}
+
 /// For a type whose missing fields the reader fills in without a `Default`.
 pub(super) fn all_optional(schema: &mut Schema) {
     schema.remove("required");

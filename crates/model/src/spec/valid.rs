@@ -54,15 +54,7 @@ impl ClusterSpec {
     /// Reads the fields on a machine outside the hosts' network, without the rules that relate them. A VIP without a prefix gets an
     /// arbitrary one.
     pub fn read_fields(text: &str) -> Result<Self, SpecProblems> {
-        let everywhere = ["0.0.0.0/1", "128.0.0.0/1", "::/1", "8000::/1"];
-        let networks = KnownNetworks {
-            active: everywhere
-                .iter()
-                .filter_map(|half| half.parse().ok())
-                .collect(),
-            host: Vec::new(),
-        };
-        let mut read = reading::read(text, networks);
+        let mut read = reading::read(text, super::offline::everywhere());
         pasted::report_invisible_characters(text, &mut read.reader);
         without_problems(read).map(|read| read.spec)
     }
