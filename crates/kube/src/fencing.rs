@@ -42,6 +42,7 @@ struct Spec {
 #[serde(default)]
 struct Status {
     phase: String,
+    conditions: Vec<Value>,
 }
 
 fn text<'a>(object: &'a Value, field: &str) -> &'a str {
@@ -107,6 +108,14 @@ impl Pod {
         self.0.metadata.is_owned_by(kind)
     }
 
+    pub fn uid(&self) -> &str {
+        &self.0.metadata.uid
+    }
+
+    pub fn is_terminating(&self) -> bool {
+        self.0.metadata.deletion_timestamp.is_some()
+    }
+
     pub fn has_ended(&self) -> bool {
         matches!(self.0.status.phase.as_str(), "Succeeded" | "Failed")
     }
@@ -131,13 +140,21 @@ impl Pod {
         volumes.any(|one| one["persistentVolumeClaim"].is_object() || one["ephemeral"].is_object())
     }
 
+    /// The condition tells a Job's failure policy that the Pod is not at fault.
+    fn failed_status(&self) -> Value {
+        let (reason, message) = ("NodeFenced", "The Pod's node is powered off.");
+        let mut conditions = self.0.status.conditions.clone();
+        conditions.retain(|condition| text(condition, "type") != "DisruptionTarget");
+        conditions.push(json!({"type": "DisruptionTarget", "status": "True", "reason": reason, "message": message}));
+        json!({"phase": "Failed", "reason": reason, "message": message, "conditions": conditions})
+    }
+
     /// Marks the Pod as failed, which its controller may be waiting for, and deletes it without a grace period. A later Pod of the
     /// same name is left alone.
     pub async fn delete(&self, api: &Api) -> Result<(), ApiError> {
         let (path, uid) = (self.0.metadata.pod_path(), &self.0.metadata.uid);
         if !self.has_ended() {
-            let status = json!({"phase": "Failed", "reason": "NodeFenced", "message": "The Pod's node is powered off."});
-            let changes = json!({"metadata": {"uid": uid}, "status": status});
+            let changes = json!({"metadata": {"uid": uid}, "status": self.failed_status()});
             // The deletion alone moves the Pod, and its result tells whether the API works.
             let _ = api.merge(&format!("{path}/status"), &changes).await;
         }
@@ -244,6 +261,15 @@ mod tests {
             let pods = Pods::of(vec![Object::deserialize(&pod).unwrap()]);
             assert_eq!(pods.leaving.len(), usize::from(leaves), "{pod}");
         }
+    }
+
+    #[test]
+    fn a_fenced_pod_fails_as_a_disruption() {
+        let pod = json!({"status": {"conditions": [{"type": "DisruptionTarget", "status": "False"}, {"type": "Ready"}]}});
+        let status = Pod(Object::deserialize(&pod).unwrap()).failed_status();
+        assert_eq!(status["conditions"][0]["type"], "Ready");
+        assert_eq!(status["conditions"][1]["type"], "DisruptionTarget");
+        assert_eq!(status["conditions"][1]["status"], "True");
     }
 
     #[tokio::test]

@@ -49,7 +49,7 @@ pub use keys::{DISCARD, DROP, IDENTITY_KEY, Key, Keys, RENEW, SWITCH, TRUST};
 pub use membership::HOSTS_MAX;
 pub use nodes::{FENCING_LEVEL, Fence, FenceCommand, FenceStage, Fencing, Held, UnsettledRestore};
 pub use nodes::{NODES_MAX, NodeCommand, NodeRecord, NodeTurn, Nodes, RecordCommand, TurnCommand};
-pub use nodes::{Placement, PoolCommand, Pools};
+pub use nodes::{POWER_LEVEL, Placement, PoolCommand, Pools, Power, PowerCommand};
 pub use notes::{NOTE_SECRET, Note};
 pub use operation::{ABORTED, Operation, OperationState, Step};
 pub use refused::Refused;

@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::error::{self, Context, NodeError, Result};
 use crate::service::Service;
 use crate::state::{Node, RESETTING};
-use crate::{reset, runtime};
+use crate::{link, reset, runtime};
 
 pub fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
@@ -83,10 +83,11 @@ async fn serve(arguments: Arguments) -> anyhow::Result<()> {
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     let shutdown = async {
         terminate.recv().await;
+        link::announce_shutdown(&node).await;
     };
     socket
         .serve(
-            Routes::new(NodeAgentServer::new(Service::new(node))),
+            Routes::new(NodeAgentServer::new(Service::new(Arc::clone(&node)))),
             shutdown,
         )
         .await?;

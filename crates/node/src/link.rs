@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use khactl_errors::codes;
-use khactl_model::nodes::{Peer, STOPPED_HEADER, SYNC_HOLD_MS, Trust};
+use khactl_model::nodes::{NodeReport, Peer, STOPPED_HEADER, SYNC_HOLD_MS, Trust};
 use khactl_net::{LiveCertificate, TlsFiles, connect_member};
 use khactl_pki::CertKey;
 use khactl_proto::v1::node_service_client::NodeServiceClient;
 use khactl_proto::v1::{NodeSyncRequest, RenewNodeRequest, SignKubeletRequest};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
@@ -22,6 +23,8 @@ use crate::state::{Contact, Membership, Node, PEERS, parse_desired};
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(2 * SYNC_HOLD_MS);
 /// The shortest time between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+/// With the exit that follows, a stop takes at most 2 s.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(1_900);
 
 /// Awaits a member's answer for a limited time.
 pub(crate) async fn call<T>(
@@ -91,6 +94,73 @@ fn backoff(failures: u32, random: u64) -> Duration {
     Duration::from_millis(base_ms + random % base_ms)
 }
 
+/// Tells the leader that this host may be rebooting, so that it is not fenced. It calls all members at once, because the leader may
+/// have just changed.
+pub(crate) async fn announce_shutdown(node: &Arc<Node>) {
+    node.update_report(|report| report.shutting_down = true);
+    let mut calls = JoinSet::new();
+    for endpoint in node.current().desired.trust.endpoints {
+        let node = Arc::clone(node);
+        calls.spawn(async move {
+            while !Box::pin(report_once(&node, &endpoint))
+                .await
+                .unwrap_or(false)
+            {
+                sleep(REPORT_INTERVAL).await;
+            }
+        });
+    }
+    if tokio::time::timeout(ANNOUNCE_TIMEOUT, calls.join_next())
+        .await
+        .is_err()
+    {
+        tracing::warn!("no leader has confirmed the announcement of this shutdown");
+    }
+}
+
+/// Returns whether the member leads. A leader answers at once, because the request names no desired state.
+async fn report_once(node: &Node, endpoint: &str) -> Result<bool> {
+    let trust = node.current().desired.trust;
+    let mut client = NodeServiceClient::new(connect(node, endpoint, &trust).await?);
+    let report = node.report.borrow().clone();
+    let exchange = with_report(NodeSyncRequest::default(), &report)?;
+    let answer = call(client.exchange(exchange)).await?;
+    Ok(answer.leader.is_empty())
+}
+
+async fn connect(node: &Node, endpoint: &str, trust: &Trust) -> Result<Channel> {
+    let files = TlsFiles {
+        ca_pem: trust.agent_ca_pem.clone(),
+        cert_pem: node.read(AGENT_CERT),
+        key_pem: credentials::key(node)?.pem(),
+    };
+    let own = LiveCertificate::new(&files).context("load the node's certificate")?;
+    connect_member(
+        endpoint,
+        &trust.agent_ca_pem,
+        trust.restored_at_ms,
+        Some(own),
+    )
+    .await
+    .map_err(|cause| error::dial_failed(&cause))
+}
+
+fn with_report(
+    mut request: NodeSyncRequest,
+    report: &NodeReport,
+) -> Result<Request<NodeSyncRequest>> {
+    request.report_json = serde_json::to_vec(report)
+        .context("encode the report")?
+        .into();
+    let mut exchange = Request::new(request);
+    if report.stopped {
+        exchange
+            .metadata_mut()
+            .insert(STOPPED_HEADER, MetadataValue::from_static("true"));
+    }
+    Ok(exchange)
+}
+
 /// Talks to one member for as long as it leads. Returns the endpoint to connect to next.
 async fn session(node: &Node, endpoint: &str) -> Result<String> {
     let trust = node.current().desired.trust;
@@ -105,35 +175,14 @@ async fn session(node: &Node, endpoint: &str) -> Result<String> {
             renewed?;
         }
     }
-    let files = TlsFiles {
-        ca_pem: trust.agent_ca_pem.clone(),
-        cert_pem: node.read(AGENT_CERT),
-        key_pem: credentials::key(node)?.pem(),
-    };
-    let own = LiveCertificate::new(&files).context("load the node's certificate")?;
-    let channel = connect_member(
-        endpoint,
-        &trust.agent_ca_pem,
-        trust.restored_at_ms,
-        Some(own),
-    )
-    .await
-    .map_err(|cause| error::dial_failed(&cause))?;
+    let channel = connect(node, endpoint, &trust).await?;
     let mut client = NodeServiceClient::new(channel.clone());
     let mut reports = node.report.subscribe();
     let mut request = NodeSyncRequest::default();
     let mut reboot_from = None;
     loop {
         let report = reports.borrow_and_update().clone();
-        request.report_json = serde_json::to_vec(&report)
-            .context("encode the report")?
-            .into();
-        let mut exchange = Request::new(request.clone());
-        if report.stopped {
-            exchange
-                .metadata_mut()
-                .insert(STOPPED_HEADER, MetadataValue::from_static("true"));
-        }
+        let exchange = with_report(request.clone(), &report)?;
         let pause = sleep(REPORT_INTERVAL);
         let outdated = async {
             sleep(REPORT_INTERVAL).await;

@@ -25,6 +25,8 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// One run for one node.
 pub(crate) struct Job {
     command: Vec<String>,
+    /// What the command is meant to do, so that it can refuse to do anything else.
+    action: &'static str,
     pub timeout: Duration,
     node: String,
     address: IpAddr,
@@ -34,7 +36,18 @@ impl Job {
     /// `None` without the command or the node.
     pub(crate) fn power_off(spec: &ClusterSpec, state: &ClusterState, name: &str) -> Option<Self> {
         let fencing = spec.nodes.as_ref()?.fencing.as_ref()?;
-        Self::new(fencing, &fencing.command, state, name)
+        Self::new(fencing, "off", &fencing.command, state, name)
+    }
+
+    pub(crate) fn power_on(spec: &ClusterSpec, state: &ClusterState, name: &str) -> Option<Self> {
+        let fencing = spec.nodes.as_ref()?.fencing.as_ref()?;
+        Self::new(
+            fencing,
+            "on",
+            fencing.power_on_command.as_ref()?,
+            state,
+            name,
+        )
     }
 
     pub(crate) fn check(state: &ClusterState, name: &str) -> Result<Self, AgentError> {
@@ -42,8 +55,9 @@ impl Job {
         let fencing = spec
             .as_ref()
             .and_then(|spec| spec.nodes.as_ref()?.fencing.as_ref());
-        let job =
-            fencing.and_then(|known| Self::new(known, known.check_command.as_ref()?, state, name));
+        let job = fencing.and_then(|known| {
+            Self::new(known, "check", known.check_command.as_ref()?, state, name)
+        });
         job.ok_or_else(|| {
             AgentError::new(
                 codes::NODE_FENCE_NO_CHECK,
@@ -56,12 +70,14 @@ impl Job {
 
     fn new(
         fencing: &FencingSpec,
+        action: &'static str,
         command: &[String],
         state: &ClusterState,
         name: &str,
     ) -> Option<Self> {
         Some(Self {
             command: command.to_vec(),
+            action,
             timeout: Duration::from_secs(fencing.timeout_seconds.into()),
             node: name.to_owned(),
             address: state.nodes.records.get(name)?.address,
@@ -91,6 +107,7 @@ impl Job {
             .args(&self.command)
             .env_clear()
             .envs([("PATH", PATH), ("HOME", "/root")])
+            .env("KHACTL_FENCE_ACTION", self.action)
             .env("KHACTL_NODE", &self.node)
             .env("KHACTL_NODE_ADDRESS", self.address.to_string())
             .process_group(0)

@@ -3,8 +3,8 @@
 use futures::StreamExt;
 use khactl_errors::{codes, counted};
 use khactl_kube::fencing::{Pod, Pods};
-use khactl_model::state::FENCING_LEVEL;
-use khactl_plan::nodes::fencing::{LOSS_MS, Leases, Verdict};
+use khactl_model::state::{FENCING_LEVEL, POWER_LEVEL, PowerCommand};
+use khactl_plan::nodes::fencing::{Leases, Verdict};
 use khactl_plan::nodes::has_kubelet;
 use khactl_plan::operation::conflicts::{Wanted, conflicts};
 use khactl_plan::spec::features::Requirement;
@@ -170,8 +170,17 @@ async fn await_deleted(
     Ok(())
 }
 
-/// A removal must not depend on the Kubernetes API. Kubernetes deletes the remaining Pods a minute after their Node.
-async fn await_deleted_briefly(member: &Member, name: &str, progress: &Progress<'_>) {
+/// Keeps the fenced node off, and waits briefly for its Pods. A removal must not depend on the Kubernetes API, and Kubernetes deletes
+/// the remaining Pods a minute after their Node.
+async fn keep_off(member: &Member, actor: &str, name: &str, progress: &Progress<'_>) {
+    let level = member.cluster.state().feature_level;
+    if level >= POWER_LEVEL {
+        let command = PowerCommand::KeepOff {
+            name: name.to_owned(),
+        };
+        // Without a quorum nothing is powered on, and the removal's next entry reports the failure.
+        let _failed = Box::pin(member.cluster.propose(actor, command.into())).await;
+    }
     let deleted = Box::pin(await_deleted(member, name, progress));
     let _late = tokio::time::timeout(PROBE_TIMEOUT, deleted).await;
 }
@@ -185,22 +194,25 @@ pub(super) async fn before_removal(
 ) -> bool {
     let state = member.cluster.state();
     if state.nodes.fencing.confirmed(name).is_some() {
-        await_deleted_briefly(member, name, progress).await;
+        keep_off(member, actor, name, progress).await;
         return true;
     }
     let spec = state.readable_spec();
+    let delay_ms = spec
+        .as_ref()
+        .map_or(0, |spec| with_view(member, spec, |view| view.delay_ms()));
     let Some(job) = spec.and_then(|spec| Job::power_off(&spec, &state, name)) else {
         return false;
     };
     drop(state);
-    let timeout = Duration::from_millis(LOSS_MS) + job.timeout + AUTOMATIC_MARGIN;
+    let timeout = Duration::from_millis(delay_ms) + job.timeout + AUTOMATIC_MARGIN;
     let (noticed_by, deadline) = (boottime() + PROBE_TIMEOUT / 2, boottime() + timeout);
     let cause = loop {
         match ask_leader(member, actor, name, false).await {
             Ok(FENCED) => {
                 progress.begin("fence").await;
                 progress.finish("fence").await;
-                await_deleted_briefly(member, name, progress).await;
+                keep_off(member, actor, name, progress).await;
                 return true;
             }
             Ok(_) if boottime() < deadline => progress.begin("fence").await,

@@ -28,6 +28,7 @@ use crate::error::AgentError;
 use crate::net::{self, Identity, LiveCertificate};
 use crate::nodes::{self, hub::Hub};
 use crate::pki::issue;
+use crate::reconcile::nodes::fencing::record_shutdowns;
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
@@ -207,23 +208,30 @@ impl Service {
         }
     }
 
-    fn store_report(&self, name: &str, source: Option<IpAddr>, json: &[u8]) -> Result<(), Status> {
+    /// Returns whether the report announces a shutdown.
+    fn store_report(
+        &self,
+        name: &str,
+        source: Option<IpAddr>,
+        json: &[u8],
+    ) -> Result<bool, Status> {
         let mut report: NodeReport = serde_json::from_slice(json)
             .map_err(|_| Status::invalid_argument("the report cannot be parsed"))?;
         sanitize(name, &mut report);
         match self.duplicate(name, &report.boot_id, source) {
-            Some(duplicate) if duplicate.is_copy => return Ok(()),
+            Some(duplicate) if duplicate.is_copy => return Ok(false),
             Some(duplicate) => report.problems.push(duplicate.problem),
             None => {}
         }
         self.record_events(name, &report);
+        let shutting_down = report.shutting_down;
         self.member.nodes.send_if_modified(|facts| {
             let now_ms = time::boot_ms();
             let changed = facts.report(name, now_ms) != Some(&report);
             facts.reports.insert(name.to_owned(), (report, now_ms));
             changed
         });
-        Ok(())
+        Ok(shutting_down)
     }
 }
 
@@ -269,7 +277,15 @@ impl NodeService for Service {
         let node = require_node(&self.member, &request)?;
         let (source, mut known) = (source(&request), request.into_inner());
         if self.hub.is_open() {
-            self.store_report(&node.0, source, &std::mem::take(&mut known.report_json))?;
+            let announces =
+                self.store_report(&node.0, source, &std::mem::take(&mut known.report_json))?;
+            if announces {
+                // The node exits once it has an answer, and this leader may be shutting down with it.
+                let spec = self.spec()?;
+                if !Box::pin(record_shutdowns(&self.member, &spec)).await {
+                    return Err(nodes::unavailable(CONTEXT, "the shutdown was not recorded").into());
+                }
+            }
             let check = || require_record(&self.member, &node.0, &node.1);
             let response = self.hub.hold(&node, &known, || check().is_ok()).await;
             check()?;

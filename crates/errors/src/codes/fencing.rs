@@ -49,7 +49,13 @@ sections! {
     "KHA473x: the limit of automatic fencing",
     "See [Automatic fencing](recovering/node-fencing.md#automatic-fencing)." {
         NODE_FENCE_AT_LIMIT = "KHA4730",
-            "A lost node is not fenced, because a tenth of the nodes, and at least one, were fenced automatically and have not returned.",
+            "A lost node is not fenced, because `spec.nodes.fencing.maxFenced` nodes were fenced automatically and have not returned.",
             "Power on or remove a fenced node. If the lost node is certainly off, run `khactl node fence HOST --powered-off`.";
+    }
+    "KHA477x: powering fenced nodes on",
+    "See [Powering a node on again](recovering/node-fencing.md#powering-a-node-on-again)." {
+        NODE_FENCE_NO_POWER_ON = "KHA4770",
+            "Advisory: the spec has no `spec.nodes.fencing.powerOnCommand`, so a node that is fenced automatically stays off.",
+            "Add it with `khactl config apply`. It needs feature level 4.";
     }
 }

@@ -96,7 +96,9 @@ actions! {
         "Deletes a checkpoint or a certificate that the kubelet cannot use, and restarts it.";
     RollBackNode "roll-back-node" Interrupt Continues None, Limit::Own("once per change"), Some(event::AUTOMATION),
         "Restores a node's previous configuration, or leaves out a drop-in of containerd, when the new one fails.";
-    FenceNode "fence-node" Destroy Stops Fencing, Limit::Own("one node at a time, and in all a tenth of the nodes, but at least one"), Some(event::NODE_FENCED),
+    PowerOnNode "power-on-node" Interrupt Stops Fencing, Limit::Own("three attempts per node in a fence and the day before it"), Some(event::AUTOMATION),
+        "Powers a node on again after an automatic fence has deleted its Pods.";
+    FenceNode "fence-node" Destroy Stops Fencing, Limit::Own("one node at a time, and `nodes.fencing.maxFenced` in all"), Some(event::NODE_FENCED),
         "Powers off a lost node.";
     FinishFence "finish-fence" Destroy Continues None, Limit::Own("once per fence"), Some(event::NODE_FENCED),
         "Deletes the Pods of a node that is confirmed to be off. After `fence-node`, the two share one event.";

@@ -251,6 +251,9 @@ pub struct NodeReport {
     /// This boot has not started a kubelet, and waits for consent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_consent: bool,
+    /// khanode has received SIGTERM, so its host may be rebooting.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shutting_down: bool,
     /// It has obeyed [`Desired::stop`].
     pub stopped: bool,
     /// `None` from an agent that cannot tell.

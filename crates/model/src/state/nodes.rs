@@ -2,6 +2,7 @@
 
 mod fencing;
 mod pools;
+mod power;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ pub use fencing::{
     FENCING_LEVEL, Fence, FenceCommand, FenceStage, Fencing, Held, UnsettledRestore,
 };
 pub use pools::{Placement, PoolCommand, Pools};
+pub use power::{POWER_LEVEL, Power, PowerCommand};
 pub use records::{NODES_MAX, NodeRecord, RecordCommand};
 pub use turns::{NodeTurn, TurnCommand};
 
@@ -81,6 +83,7 @@ pub enum NodeCommand {
     Turn(TurnCommand),
     Fence(FenceCommand),
     Pool(PoolCommand),
+    Power(PowerCommand),
 }
 
 impl NodeCommand {
@@ -97,6 +100,7 @@ impl NodeCommand {
             Self::Record(command) => command.audit_text(),
             Self::Turn(command) => command.audit_text(),
             Self::Fence(command) => command.audit_text(),
+            Self::Power(command) => command.audit_text(),
             Self::Pool(command) => command.audit_text(),
         }
     }
@@ -110,6 +114,7 @@ impl ClusterState {
     ) -> Result<u64, Refused> {
         match command {
             NodeCommand::Record(command) => self.change_node_record(command, at_ms)?,
+            NodeCommand::Power(command) => self.change_power(command, at_ms)?,
             NodeCommand::Pool(command) => self.change_pools(command, at_ms)?,
             NodeCommand::Fence(command) => return self.change_fence(command, at_ms),
             NodeCommand::Turn(command) => self.change_node_turn(command, at_ms)?,

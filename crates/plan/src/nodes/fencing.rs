@@ -5,25 +5,38 @@
 
 pub mod gate;
 mod leases;
+mod power;
 pub mod restore;
 
 use std::collections::BTreeMap;
 
 use khactl_errors::codes;
 use khactl_model::nodes::{NodeFacts, NodeReport, Reach};
-use khactl_model::spec::{ClusterSpec, LostNodes};
+use khactl_model::spec::{ClusterSpec, FencingSpec, LostNodes};
 use khactl_model::state::{ClusterState, FenceCommand, FenceStage, Fencing, Refused};
 
 use super::has_kubelet;
 
 pub use leases::Leases;
+pub use power::advisory;
 
-/// How long a node must be lost, and its kubelet's Lease unchanged, before it is powered off.
+/// How long a node must be lost, and its kubelet's Lease unchanged, before it is powered off, unless the spec sets a longer `delay`.
 pub const LOSS_MS: u64 = 15_000;
 /// The reason of [`Verdict::Refused`] while the total of automatic fences is reached.
 pub const AT_LIMIT: &str =
-    "khactl has already powered off as many nodes as it may (a tenth, and at least one)";
+    "khactl has already powered off as many nodes as it may (spec.nodes.fencing.maxFenced)";
 const CONSENTS_PER_ENTRY: usize = 200;
+/// How long a node that is back waits for its volumes to be detached. The storage controller may be able to run only there.
+pub const DETACH_WAIT_MS: u64 = 30_000;
+/// How long Kubernetes' taint controller gets to evict a Pod, and to finish with one that is already terminating.
+const EVICTION_WAIT_MS: u64 = 20_000;
+const TERMINATING_WAIT_MS: u64 = 1_000;
+
+/// Whether khactl deletes a Pod that has been under the taint for this long. The taint controller deletes by name, so it must go
+/// first, or it would delete a StatefulSet's replacement.
+pub fn is_deletion_due(is_terminating: bool, tainted_ms: u64) -> bool {
+    tainted_ms >= EVICTION_WAIT_MS || (is_terminating && tainted_ms >= TERMINATING_WAIT_MS)
+}
 
 /// What the leader knows. Times are milliseconds of its CLOCK_BOOTTIME.
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +65,8 @@ pub struct Remains {
     /// The Pods that do not tolerate the taint.
     pub pods: usize,
     pub attachments: usize,
+    /// For how long the node has been back without Pods.
+    pub back_ms: u64,
     /// An API server may still list such a Pod from its cache, where a starting kubelet would find it.
     pub cached: bool,
 }
@@ -71,6 +86,15 @@ pub enum Step {
 impl<'a> View<'a> {
     fn fencing(&self) -> &'a Fencing {
         &self.state.nodes.fencing
+    }
+
+    fn settings(&self) -> Option<&'a FencingSpec> {
+        self.spec.nodes.as_ref()?.fencing.as_ref()
+    }
+
+    /// How long a node must be lost before it is powered off.
+    pub fn delay_ms(&self) -> u64 {
+        self.settings().map_or(LOSS_MS, FencingSpec::delay_ms)
     }
 
     fn report(&self, name: &str) -> Option<&'a NodeReport> {
@@ -149,11 +173,11 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Why the node is not powered off, however long it stays lost.
+    /// Why the node is not powered off now, even if it is certainly lost.
     pub fn exemption(&self, name: &str) -> Option<String> {
-        let (state, spec) = (self.state, self.spec.nodes.as_ref());
+        let state = self.state;
         let record = state.nodes.records.get(name);
-        let cause = if spec.is_none_or(|nodes| nodes.fencing.is_none()) {
+        let cause = if self.settings().is_none() {
             "the spec has no fence command"
         } else if self.spec.failover.lost_nodes != LostNodes::Withdraw {
             "spec.failover.lostNodes is `report`"
@@ -165,13 +189,15 @@ impl<'a> View<'a> {
             "it is being rebooted"
         } else if record.is_none_or(|record| record.stopping) {
             "it is being removed"
+        } else if self.has_shutdown_grace(name) {
+            "it has announced a shutdown, and spec.nodes.fencing.shutdownGrace has not passed"
         } else {
             return None;
         };
         Some(cause.to_owned())
     }
 
-    /// Whether a tenth of the nodes, and at least one, were fenced automatically and are not back in service.
+    /// Whether `maxFenced` nodes were fenced automatically and are not back in service.
     fn is_at_limit(&self) -> bool {
         let (fences, names) = (
             self.fencing().fences.values(),
@@ -179,7 +205,8 @@ impl<'a> View<'a> {
         );
         let off = fences.filter(|fence| fence.automatic && fence.stage != FenceStage::Begun);
         let nodes = names.filter(|name| has_kubelet(self.spec, self.state, name));
-        off.count() >= (nodes.count() / 10).max(1)
+        let limit = self.settings().and_then(|settings| settings.max_fenced);
+        off.count() >= limit.map_or_else(|| (nodes.count() / 10).max(1), usize::from)
     }
 
     /// `obstacle` says why a quorum or an operation forbids it.
@@ -206,8 +233,11 @@ impl<'a> View<'a> {
         let resumes = fences
             .get(name)
             .is_some_and(|fence| fence.automatic && fence.stage == FenceStage::Begun);
-        if !answered_before && !resumes {
-            return Verdict::Refused("it has never answered the members' probes".to_owned());
+        if !answered_before
+            && !resumes
+            && let Some(cause) = self.excuse_of_unseen(name, since_ms)
+        {
+            return Verdict::Refused(cause.to_owned());
         }
         if !fences.contains_key(name) && self.is_at_limit() {
             return Verdict::Refused(AT_LIMIT.to_owned());
@@ -219,7 +249,7 @@ impl<'a> View<'a> {
             .unchanged_ms(name, self.now_ms)
             .min(self.facts.silent_ms(name, self.now_ms))
             .min(self.now_ms.saturating_sub(since_ms));
-        if quiet_ms < LOSS_MS || (is_busy && !resumes) {
+        if quiet_ms < self.delay_ms() || (is_busy && !resumes) {
             return Verdict::Pending;
         }
         Verdict::Due(begin)
@@ -241,13 +271,14 @@ impl<'a> View<'a> {
             return Step::Wait;
         }
         let (name, id) = (name.to_owned(), fence.id);
+        let awaits_volumes = remains.attachments > 0 && remains.back_ms < DETACH_WAIT_MS;
         let stage = match fence.stage {
             FenceStage::Returning if is_back && remains.pods == 0 => {
                 return Step::Release(FenceCommand::Release { name, id });
             }
             FenceStage::Returning => FenceStage::Off,
             _ if remains.pods > 0 || !remains.tainted => return Step::Evacuate,
-            _ if is_back && remains.attachments == 0 && !remains.cached => FenceStage::Returning,
+            _ if is_back && !awaits_volumes && !remains.cached => FenceStage::Returning,
             _ => return Step::Wait,
         };
         Step::Propose(FenceCommand::Advance { name, id, stage })

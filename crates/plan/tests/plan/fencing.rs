@@ -1,5 +1,6 @@
 //! Fencing: single decisions, and a simulation in which a StatefulSet's Pod must never run twice.
 
+mod power;
 mod restore;
 mod simulation;
 
@@ -70,6 +71,18 @@ impl Leader {
             leases: Leases::default(),
             now_ms: 0,
         }
+    }
+
+    /// Raises the feature level, and adds a power-on command and these fields to `spec.nodes.fencing`.
+    fn with_power(mut self, fields: &str) -> Self {
+        let text = format!(
+            "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  vip: {{addresses: [10.77.0.100/24]}}\n  \
+             controlPlane: {{kubernetesVersion: v1.34.3, bundle: /b}}\n  \
+             nodes: {{bundle: /n, fencing: {{command: [/off], powerOnCommand: [/on]{fields}}}}}\n"
+        );
+        self.spec = ClusterSpec::parse(&text).unwrap();
+        self.state.feature_level = 4;
+        self
     }
 
     /// All nodes have had consent. Then n1 and n2 have been lost for just long enough.

@@ -3,6 +3,7 @@
 
 mod automatic;
 mod evacuate;
+mod power_on;
 mod restore;
 mod survey;
 
@@ -10,6 +11,7 @@ use khactl_errors::codes;
 use khactl_kube::fencing::Node;
 use khactl_kube::{Api, ApiError};
 use khactl_model::automation::Action;
+use khactl_model::command::Command;
 use khactl_model::event::Event;
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::{FENCING_LEVEL, FenceCommand, FenceStage};
@@ -33,9 +35,10 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(member: &Member) {
     tokio::select! {
-        () = consent(member) => {}
+        () = Box::pin(consent(member)) => {}
         () = Box::pin(automatic::run(member)) => {}
         () = Box::pin(evacuate::run(member)) => {}
+        () = Box::pin(power_on::run(member)) => {}
         () = Box::pin(survey::stuck_pods(member)) => {}
         () = Box::pin(restore::run(member)) => {}
     }
@@ -69,7 +72,7 @@ async fn next_pass(member: &Member, current: &mut CurrentSpec) -> Arc<ValidSpec>
     }
 }
 
-/// It does not use the Kubernetes API, so nothing but Raft delays a boot.
+/// Records boots, shutdowns and first answers. It does not use the Kubernetes API, so nothing but Raft delays a boot.
 async fn consent(member: &Member) {
     let mut current = CurrentSpec::default();
     loop {
@@ -77,11 +80,24 @@ async fn consent(member: &Member) {
         if let Some(command) = with_view(member, &spec, |view| view.consents()) {
             propose(member, command).await;
         }
+        record_shutdowns(member, &spec).await;
+        let health = member.health.current();
+        if let Some(command) = with_view(member, &spec, |view| view.answers(&health.observations)) {
+            propose(member, command).await;
+        }
+    }
+}
+
+/// Returns whether the next leader will know what the reports have announced.
+pub(crate) async fn record_shutdowns(member: &Member, spec: &ClusterSpec) -> bool {
+    match with_view(member, spec, |view| view.shutdowns()) {
+        Some(command) => propose(member, command).await,
+        None => true,
     }
 }
 
 /// Returns whether the entry was applied.
-async fn propose(member: &Member, command: FenceCommand) -> bool {
+async fn propose(member: &Member, command: impl Into<Command>) -> bool {
     let actor = actor(member);
     let outcome = member.cluster.propose_here(&actor, command.into()).await;
     if let Err(error) = &outcome {

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::power::Power;
 use super::{NodeCommand, not_found};
 use crate::command::Command;
 use crate::state::journal::outdated;
@@ -28,6 +29,8 @@ pub struct Fencing {
     pub boots: BTreeMap<String, String>,
     pub fences: BTreeMap<String, Fence>,
     pub restore: Option<UnsettledRestore>,
+    #[serde(skip_serializing_if = "Power::is_empty")]
+    pub power: Power,
     last_id: u64,
 }
 
@@ -42,6 +45,9 @@ pub struct Fence {
     pub automatic: bool,
     /// When it began, in milliseconds since the Unix epoch.
     pub since_ms: i64,
+    /// A removal relies on this fence, so the node is not powered on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_off: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,6 +156,7 @@ impl Fencing {
 
     pub(super) fn forget(&mut self, name: &str) {
         self.boots.remove(name);
+        self.power.forget(name);
         self.fences.remove(name);
     }
 
@@ -248,6 +255,7 @@ impl ClusterState {
                     boot_id: boot_id.clone(),
                     automatic: *automatic,
                     since_ms: at_ms,
+                    keep_off: false,
                 };
                 fencing.fences.insert(name.clone(), fence);
             }

@@ -41,8 +41,11 @@ impl Evidence<'_> {
             let found = self.reach(name, record.address);
             if super::is_in_service(self.state, name) {
                 in_service += 1;
-                unreachable += usize::from(matches!(found, Reach::Unreachable { .. }));
-                any_lost |= found.is_lost();
+                let is_unreachable = matches!(found, Reach::Unreachable { .. });
+                unreachable += usize::from(is_unreachable);
+                // After a cold start, only the cluster state knows that the node has answered.
+                any_lost |= found.is_lost()
+                    || (is_unreachable && nodes.fencing.power.answered.contains(name));
             }
             reach.insert(name.clone(), found);
         }

@@ -42,6 +42,10 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
         Command::Nodes(khactl_model::state::NodeCommand::Fence(_)) => {
             Some(Requirement::new(3, "fencing a node"))
         }
+        Command::Nodes(khactl_model::state::NodeCommand::Power(_)) => Some(Requirement::new(
+            4,
+            "recording a node's shutdown or power-on",
+        )),
         Command::Nodes(_) => level_2("managing nodes, reboots or maintenance"),
         Command::AddToken(token) if token.role == Role::Node => level_2("a node token"),
         Command::RecordOrigin { tokens, .. }
@@ -195,6 +199,7 @@ mod tests {
             (4, "spec.nodes.pools.gpu.containerd.runtimes.a.newField"),
             (4, "spec.nodes.registries.quay.newField"),
             (4, "spec.vip.newField"),
+            (4, "spec.nodes.fencing.powerOnCommand"),
             (4, "spec.network.podCidr.v4"),
             (4, "spec.backup.targets.config.newField"),
             (4, "spec.nodes.newField"),

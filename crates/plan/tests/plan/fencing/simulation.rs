@@ -2,9 +2,10 @@
 //! probes lag; fence commands fail and hang; the Pod is evicted; etcd is restored, also by a leader that knows no fence. Every step of
 //! a leader's work on a fence may be delayed by minutes, which is what a deposed leader amounts to.
 //! The whole site loses power, its machines boot early or late, and the cluster is recovered.
+//! From feature level 4, machines announce shutdowns that may never happen, and the leader powers fenced machines on.
 
 use khactl_model::nodes::{Desired, NodeFacts, Reach, StatefulPods};
-use khactl_model::state::{Fence, FenceCommand, FenceStage, Fencing};
+use khactl_model::state::{Fence, FenceCommand, FenceStage, Fencing, POWER_LEVEL, PowerCommand};
 use khactl_plan::nodes::fencing::gate::{self, Permission};
 use khactl_plan::nodes::fencing::restore::{
     CatchUp, Restored, RestoredPod, StoredPods, holds_kubelet,
@@ -17,6 +18,7 @@ use super::{Leader, NAMES};
 
 const FAULTY_S: u64 = 2_000;
 const CALM_S: u64 = 600;
+const GRACE_S: u64 = 40;
 /// As in khad.
 const BEGIN_TIMEOUT_MS: u64 = 15_000;
 
@@ -31,6 +33,10 @@ enum Control {
     ControllerStaysOn,
     NoHold,
     NoReportOfDisk,
+    NoGrace,
+    TrustsAnnouncement,
+    PowersOnWithPods,
+    ForgetsPowerOns,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +44,10 @@ enum Violation {
     RunsTwice,
     /// A restore has deleted a Pod whose data is on a node that had reported.
     DeletedUnmoved,
+    FencedInGrace,
+    /// The node still had its Pod, or a restore was unsettled.
+    PoweredOnEarly,
+    PoweredOnTooOften,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -67,6 +77,10 @@ struct Machine {
     /// After a power cut of the site, it boots at this time.
     boots_at_ms: u64,
     lease: u64,
+    /// When it announced a shutdown, unless it has reported since.
+    announced_ms: Option<u64>,
+    /// Since the last restore.
+    power_ons: u64,
     /// Its kubelet is restarting.
     blind_until_ms: u64,
 }
@@ -91,6 +105,8 @@ enum Task {
     Begin(FenceCommand, Option<u64>),
     Mark(u64, Option<u64>),
     PowerOff(u64),
+    CountPowerOn(PowerCommand),
+    PowerOn,
     Propose(FenceCommand),
     /// With the leader's knowledge at that time, if it skips the barrier.
     Read(Fence, Option<Box<Leader>>),
@@ -113,7 +129,8 @@ struct World {
     /// The API is down until the recovery at this time.
     recovery_ms: Option<u64>,
     holds: u64,
-    has_deleted_unmoved: bool,
+    power_ons: u64,
+    violation: Option<Violation>,
 }
 
 impl World {
@@ -132,8 +149,21 @@ impl World {
             deletions: 0,
             recovery_ms: None,
             holds: 0,
-            has_deleted_unmoved: false,
+            power_ons: 0,
+            violation: None,
         }
+    }
+
+    fn with_power(seed: u64, control: Option<Control>) -> Self {
+        Self {
+            leader: Leader::new(true)
+                .with_power(&format!(", maxFenced: 2, shutdownGrace: {GRACE_S}s")),
+            ..Self::new(seed, control)
+        }
+    }
+
+    fn check(&mut self, is_violated: bool, violation: Violation) {
+        self.violation = self.violation.or(is_violated.then_some(violation));
     }
 
     fn below(&mut self, limit: u64) -> u64 {
@@ -176,7 +206,41 @@ impl World {
             }
             53 => self.back_up_or_restore(),
             54 | 55 if machine.link != Link::Cut => self.evict(index),
+            56 | 57 if self.leader.state.feature_level >= POWER_LEVEL => self.announce(index),
             _ => {}
+        }
+    }
+
+    /// The machine goes down, or its shutdown hangs while its Pod keeps writing.
+    fn announce(&mut self, index: usize) {
+        let (now_ms, last) = (
+            self.leader.now_ms,
+            self.leader.facts.reports.get_mut(NAMES[index]),
+        );
+        let Some((report, at_ms)) = last.filter(|(_, at_ms)| *at_ms + 1_000 >= now_ms) else {
+            return;
+        };
+        report.shutting_down = self.control != Some(Control::NoGrace);
+        self.machines[index].announced_ms = Some(*at_ms);
+        if self.one_in(2) {
+            self.power_off(index);
+        } else {
+            self.machines[index].link = Link::Cut;
+        }
+    }
+
+    fn consider_power_on(&mut self, index: usize, mut remains: Remains) {
+        let fencing = &mut self.leader.state.nodes.fencing;
+        let is_early = remains.pods > 0 || fencing.restore.is_some();
+        match self.control {
+            Some(Control::PowersOnWithPods) => (remains.pods, remains.tainted) = (0, true),
+            Some(Control::ForgetsPowerOns) => fencing.power.attempts_ms.clear(),
+            _ => {}
+        }
+        let wall_ms = self.leader.now_ms.cast_signed();
+        if let Some(command) = self.leader.view().power_on(NAMES[index], remains, wall_ms) {
+            self.check(is_early, Violation::PoweredOnEarly);
+            self.schedule(index, Task::CountPowerOn(command));
         }
     }
 
@@ -239,6 +303,8 @@ impl World {
             self.serial += 1;
             self.etcd.nodes[index].version = self.serial;
             self.machines[index].has_reported = false;
+            self.machines[index].announced_ms = None;
+            self.machines[index].power_ons = 0;
             self.machines[index].blind_until_ms = self.leader.now_ms + (3 + self.below(20)) * 1_000;
         }
     }
@@ -291,6 +357,7 @@ impl World {
             let reports_disk = is_held && self.control != Some(Control::NoReportOfDisk);
             let on_disk = machine.on_disk.filter(|_| reports_disk);
             machine.has_reported = true;
+            machine.announced_ms = None;
             let pods = StatefulPods {
                 on_disk: on_disk.iter().map(u64::to_string).collect(),
                 restore: leader.state.unsettled_restore_name().unwrap_or_default(),
@@ -330,6 +397,9 @@ impl World {
         if let Some(consent) = self.leader.view().consents() {
             self.leader.apply(consent);
         }
+        if let Some(shutdowns) = self.leader.view().shutdowns() {
+            self.leader.apply(shutdowns);
+        }
         let fencing = &self.leader.state.nodes.fencing;
         let is_stray = self.leader.view().is_alive(name);
         match (fencing.fences.get(name).cloned(), self.leader.verdict(name)) {
@@ -339,6 +409,9 @@ impl World {
                 self.schedule(index, Task::Read(fence, stale));
             }
             (_, Verdict::Due(begin)) if self.one_in(3) => {
+                let announced_ms = self.machines[index].announced_ms;
+                let has_grace = announced_ms.is_some_and(|at_ms| now_ms < at_ms + GRACE_S * 1_000);
+                self.check(has_grace, Violation::FencedInGrace);
                 self.schedule(index, Task::Begin(begin, None));
             }
             (Some(Fence { id, .. }), Verdict::Refused(_)) if self.one_in(8) => {
@@ -398,9 +471,10 @@ impl World {
         self.leader.apply(super::note(&held));
         if !deleted.is_empty() && self.control != Some(Control::KeepsRestoredPods) {
             let machine = &self.machines[index];
-            self.has_deleted_unmoved |= machine.has_reported
+            let is_unmoved = machine.has_reported
                 && machine.on_disk == Some(uid)
                 && !self.leader.state.holds_node(NAMES[index]);
+            self.check(is_unmoved, Violation::DeletedUnmoved);
             self.etcd.pod = None;
         }
     }
@@ -431,6 +505,29 @@ impl World {
                     None => Some(Task::PowerOff(id)),
                 }
             }
+            Task::CountPowerOn(command) => {
+                self.leader.apply(command)?;
+                self.machines[index].power_ons += 1;
+                self.check(
+                    self.machines[index].power_ons > 3,
+                    Violation::PoweredOnTooOften,
+                );
+                Some(Task::PowerOn)
+            }
+            Task::PowerOn => {
+                let machine = &mut self.machines[index];
+                if machine.booted_ms.is_none() && now_ms > machine.boots_at_ms {
+                    machine.booted_ms = Some(now_ms);
+                    self.power_ons += 1;
+                }
+                None
+            }
+            Task::PowerOff(id)
+                if self.control == Some(Control::TrustsAnnouncement)
+                    && self.machines[index].announced_ms.is_some() =>
+            {
+                Some(confirm(id))
+            }
             Task::PowerOff(id) => {
                 // It succeeds, takes effect without saying so, or does nothing.
                 let outcome = self.below(4);
@@ -453,7 +550,9 @@ impl World {
                     ..Remains::default()
                 };
                 let is_current = leader.state.nodes.fencing.fences.get(name) == Some(&fence);
-                is_current.then(|| Task::Write(leader.view().step(name, remains), read))
+                let step = is_current.then(|| leader.view().step(name, remains))?;
+                self.consider_power_on(index, remains);
+                Some(Task::Write(step, read))
             }
             Task::Write(step, read) => self.write(index, step, &read),
         }
@@ -514,8 +613,8 @@ impl World {
             }
             self.run_statefulset();
             self.settle_restore();
-            if self.has_deleted_unmoved {
-                return Some((Violation::DeletedUnmoved, second));
+            if let Some(violation) = self.violation {
+                return Some((violation, second));
             }
             let due: Vec<_> = self
                 .tasks
@@ -538,19 +637,42 @@ fn a_pod_never_runs_twice_an_unmoved_one_is_kept_and_every_node_returns() {
     } else {
         100
     };
-    let (mut deletions, mut holds) = (0, 0);
+    let (mut deletions, mut holds, mut power_ons) = (0, 0, 0);
     for seed in 0..seeds {
-        let mut world = World::new(seed, None);
-        assert_eq!(world.run(), None, "seed {seed}");
-        let fencing = &world.leader.state.nodes.fencing;
-        let is_calm =
-            fencing.restore.is_none() && NAMES.iter().all(|name| fencing.confirmed(name).is_none());
-        assert!(is_calm && world.writers() == 1, "seed {seed}: {fencing:?}");
+        let world = survive(World::new(seed, None), seed);
+        power_ons += survive(World::with_power(seed, None), seed).power_ons;
         deletions += world.deletions;
         holds += world.holds;
     }
     assert!(deletions > 3 * seeds, "only {deletions} Pods were moved");
     assert!(holds > seeds / 2, "only {holds} kubelets were held");
+    assert!(
+        power_ons > seeds / 4,
+        "only {power_ons} machines were powered on"
+    );
+}
+
+#[track_caller]
+fn survive(mut world: World, seed: u64) -> World {
+    assert_eq!(world.run(), None, "seed {seed}");
+    let fencing = &world.leader.state.nodes.fencing;
+    let is_calm =
+        fencing.restore.is_none() && NAMES.iter().all(|name| fencing.confirmed(name).is_none());
+    assert!(is_calm && world.writers() == 1, "seed {seed}: {fencing:?}");
+    world
+}
+
+#[test]
+fn the_grace_and_the_power_on_need_each_of_their_defenses() {
+    for (control, violation) in [
+        (Control::NoGrace, Violation::FencedInGrace),
+        (Control::TrustsAnnouncement, Violation::RunsTwice),
+        (Control::PowersOnWithPods, Violation::PoweredOnEarly),
+        (Control::ForgetsPowerOns, Violation::PoweredOnTooOften),
+    ] {
+        let mut found = (0..1_000).filter_map(|seed| World::with_power(seed, Some(control)).run());
+        assert!(found.any(|(kind, _)| kind == violation), "{control:?}");
+    }
 }
 
 fn is_found(violation: Violation, control: Control) -> bool {

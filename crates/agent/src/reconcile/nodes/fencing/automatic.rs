@@ -6,7 +6,7 @@ use khactl_model::automation::{Action, Permit};
 use khactl_model::event::{self, Event};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{FenceCommand, FenceStage};
-use khactl_plan::nodes::fencing::{AT_LIMIT, LOSS_MS, Leases, Verdict};
+use khactl_plan::nodes::fencing::{AT_LIMIT, Leases, Verdict};
 use khactl_plan::operation::fencing::obstacle;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,6 @@ use crate::state::member::Member;
 use crate::time;
 
 const SOURCE: &str = "fence-command";
-const EVIDENCE: &str = "no member has reached it for 15 s, and its Lease was not renewed";
 const PAUSED: &str = "the automation is paused";
 /// The Leases of more lost nodes are read once these are fenced.
 const WATCHED_MAX: usize = 20;
@@ -89,8 +88,11 @@ pub(super) async fn run(member: &Member) {
                 _ => None,
             }
         });
+        let delay_s = with_view(member, &spec, |view| view.delay_ms()) / 1_000;
+        let evidence =
+            format!("no member has reached it for {delay_s} s, and its Lease was not renewed");
         if let Some((name, command)) = due
-            && let Some(permit) = member.permit(Action::FenceNode, name, EVIDENCE)
+            && let Some(permit) = member.permit(Action::FenceNode, name, &evidence)
             && let Err(cause) = Box::pin(fence(member, &spec, name, command, permit)).await
         {
             let failure = failed(member, name, cause, failures.get(name));
@@ -106,7 +108,7 @@ fn drop_refused(member: &Member, spec: &ClusterSpec, leases: &Leases, lost: &mut
         let Verdict::Refused(cause) = verdict(member, spec, name, leases) else {
             return true;
         };
-        let is_overdue = with_view(member, spec, |view| view.unreachable_ms(name)) >= Some(LOSS_MS);
+        let is_overdue = with_view(member, spec, |view| view.unreachable_ms(name) >= Some(view.delay_ms()));
         if is_overdue && cause == PAUSED {
             let _refused = member.permit(Action::FenceNode, name, "no member reaches it");
         } else if is_overdue && cause == AT_LIMIT && problems.len() < WATCHED_MAX {

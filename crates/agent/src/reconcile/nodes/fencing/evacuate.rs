@@ -9,7 +9,7 @@ use khactl_model::nodes::FENCE_MARK;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{Fence, FenceStage, Role};
 use khactl_model::status::Problem;
-use khactl_plan::nodes::fencing::{Remains, Step};
+use khactl_plan::nodes::fencing::{Remains, Step, is_deletion_due};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -36,9 +36,26 @@ struct Progress {
     next_ms: u64,
     /// Since when the node has had no Pods.
     empty_ms: Option<u64>,
+    /// Since when it has also been back.
+    back_ms: Option<u64>,
+    /// Since when each Pod has been under the taint, by UID.
+    tainted_ms: BTreeMap<String, u64>,
     remains: Remains,
     /// The last pass could not read or write the API.
     failing: bool,
+}
+
+impl Progress {
+    /// Those of a tainted node's Pods that are no longer left to Kubernetes' taint controller.
+    fn due(&mut self, mut pods: Vec<Pod>, now_ms: u64) -> Vec<Pod> {
+        let known = std::mem::take(&mut self.tainted_ms);
+        pods.retain(|pod| {
+            let since_ms = known.get(pod.uid()).copied().unwrap_or(now_ms);
+            self.tainted_ms.insert(pod.uid().to_owned(), since_ms);
+            is_deletion_due(pod.is_terminating(), now_ms - since_ms)
+        });
+        pods
+    }
 }
 
 pub(super) async fn run(member: &Member) {
@@ -91,6 +108,7 @@ async fn advance(
         tainted: node.as_ref().is_none_or(Node::is_tainted),
         pods: pods.leaving.len(),
         attachments: 0,
+        back_ms: 0,
         cached: true,
     };
     let now_ms = time::boot_ms();
@@ -99,9 +117,12 @@ async fn advance(
         && fence.stage == FenceStage::Off
         && with_view(member, spec, |view| view.is_back(name))
     {
+        remains.back_ms = now_ms - *progress.back_ms.get_or_insert(now_ms);
         remains.attachments = pods.attachments(&api, name).await?;
         let tolerates_silence = now_ms >= empty_ms + STALE_SERVER_MS;
         remains.cached = is_cached(member, spec, name, tolerates_silence).await;
+    } else {
+        progress.back_ms = None;
     }
     progress.remains = remains;
     // A deposed leader could otherwise delete Pods that the node has started since its return.
@@ -121,7 +142,8 @@ async fn advance(
                 node.mark(&api, &mark, evacuates).await?;
             }
             if evacuates {
-                delete_all(&api, &pods.leaving).await?;
+                let due = progress.due(pods.leaving, time::boot_ms());
+                delete_all(&api, &due).await?;
             } else if remains.pods == 0 && remains.tainted {
                 progress.next_ms = now_ms + IDLE_MS;
             }
@@ -220,15 +242,20 @@ fn describe(member: &Member, spec: &ClusterSpec, name: &str, progress: &Progress
     } else if progress.failing || progress.remains.pods > 0 {
         ("it is fenced, but its Pods are not deleted yet", pods)
     } else if !is_back {
+        let state = member.cluster.state();
         (
-            "it is fenced, and runs no Pods",
+            if state.wants_power(name) && state.has_used_power_ons(name) {
+                "it is fenced, runs no Pods, and has used up its three automatic power-ons"
+            } else {
+                "it is fenced, and runs no Pods"
+            },
             format!(
                 "power it on, and it returns to service by itself. If it is permanently lost, run `khactl remove {name}`"
             ),
         )
     } else if progress.remains.attachments > 0 {
         (
-            "it is fenced, and returns to service once its volumes are detached",
+            "it is fenced, and returns to service once its volumes are detached, or after 30 s",
             "see `kubectl get volumeattachments`, and the log of the CSI driver".to_owned(),
         )
     } else {
