@@ -9,7 +9,7 @@ use khactl_model::spec::ClusterSpec;
 use serde_json::json;
 
 use crate::cli::Format;
-use crate::commands::spec_file;
+use crate::commands::{check, spec_file};
 use crate::failure::Failure;
 use crate::output::{Output, line};
 
@@ -25,6 +25,9 @@ pub(super) fn run(path: &Path, output: Output) -> Result<(), Failure> {
         )
     })?;
     let mut images = khactl_kube::builtin::images(&spec);
+    if spec.nodes.is_some() || !images.is_empty() {
+        images.push(check::default_image(Some(&spec)));
+    }
     for pool in std::iter::once(None).chain(spec.pool_names().map(Some)) {
         let image = spec.for_pool(pool).and_then(|own| sandbox(&own));
         let image = image.filter(|image| !images.contains(image));
