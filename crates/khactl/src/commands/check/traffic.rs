@@ -42,10 +42,10 @@ async fn transfer(session: &Session, from: &Pod, to: &Pod, address: IpAddr) -> R
         "if timeout 3 {GET} http://{server}/name; then timeout 15 {GET} http://{server}/large | wc -c; \
          else timeout 3 nslookup check.invalid. {address} 2>&1 | grep -q refused && echo udp; fi"
     );
-    judge_transfer(&from.node, to, &shell(session, from, &script).await?)
+    diagnose_transfer(&from.node, to, &shell(session, from, &script).await?)
 }
 
-fn judge_transfer(from: &str, to: &Pod, output: &str) -> Result<(), Fault> {
+fn diagnose_transfer(from: &str, to: &Pod, output: &str) -> Result<(), Fault> {
     let has = |wanted: &str| output.lines().any(|line| line.trim() == wanted);
     if has(&LARGE_BYTES.to_string()) {
         return Ok(());
@@ -168,7 +168,7 @@ mod tests {
             ("Terminated\nudp\n", Some("KHA4815")),
             ("Terminated\n", Some("KHA4814")),
         ] {
-            let fault = judge_transfer("n1", &to, output).err();
+            let fault = diagnose_transfer("n1", &to, output).err();
             assert_eq!(fault.map(|fault| fault.code), code, "{output}");
         }
     }
