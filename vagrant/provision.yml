@@ -52,7 +52,7 @@
       run_once: true
       no_log: true
 
-- name: Install kubectl and the demo on the client
+- name: Install kubectl and khactl on the client
   hosts: clients
   gather_facts: false
   become: true
@@ -65,13 +65,26 @@
         group: root
         mode: "0755"
 
-    - name: Copy failover-demo
+    - name: Copy the package
       ansible.builtin.copy:
-        src: failover-demo
-        dest: /usr/local/bin/failover-demo
+        src: "{{ khactl_package }}"
+        dest: /opt/khactl.deb
         owner: root
         group: root
-        mode: "0755"
+        mode: "0644"
+      register: package
+
+    # The client needs only the command line, without the package's services and users.
+    - name: Unpack it
+      ansible.builtin.command:
+        argv: [dpkg-deb, --extract, /opt/khactl.deb, /opt/khactl]
+      changed_when: package.changed
+
+    - name: Put khactl on the path
+      ansible.builtin.file:
+        src: /opt/khactl/usr/bin/khactl
+        dest: /usr/local/bin/khactl
+        state: link
 
     - name: Create the kubeconfig directory
       ansible.builtin.file:

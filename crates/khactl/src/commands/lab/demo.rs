@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use khactl_errors::{chain, codes};
-use khactl_lab::measure::{Measurement, Sample, SampleKind, Tally, now_us, tally};
+use khactl_lab::measure::{Measurement, Sample, SampleKind, now_us, tally};
 use khactl_lab::{Lab, LabOptions, VIP};
 use serde::Serialize;
 
@@ -17,8 +17,9 @@ use super::workload::{
 };
 use super::{failed, log};
 use crate::cli::{Format, LabDemoArgs};
+use crate::commands::outage::{self, Event};
 use crate::failure::Failure;
-use crate::output::{Output, line, table};
+use crate::output::{Output, line};
 
 const HOSTS: usize = 3;
 /// The cluster counts as serving again once it has acknowledged this many writes after an event.
@@ -26,18 +27,6 @@ const WRITES_AFTER: usize = 50;
 const SERVING_WITHIN: Duration = Duration::from_mins(2);
 const READY_WITHIN: Duration = Duration::from_mins(5);
 const WRITTEN: &str = "written.jsonl";
-
-/// What clients observed during one event.
-#[derive(Debug, Serialize)]
-struct Event {
-    name: String,
-    connects: Tally,
-    writes: Tally,
-    reads: Tally,
-    /// The requests to the web application at the VIP.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    web: Option<Tally>,
-}
 
 #[derive(Debug, Serialize)]
 struct Report {
@@ -131,7 +120,8 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
                 name: pair[0].0.clone(),
                 connects: tally(&connects, SampleKind::Connect, from, to),
                 writes: tally(&written, SampleKind::Write, from, to),
-                reads: tally(&written, SampleKind::Read, from, to),
+                reads: Some(tally(&written, SampleKind::Read, from, to)),
+                watch: None,
                 web: requests
                     .as_ref()
                     .map(|samples| tally(samples, SampleKind::Connect, from, to)),
@@ -265,44 +255,13 @@ fn verify(lab: &Lab, written: &[Sample]) -> Result<(usize, Vec<String>), Failure
 }
 
 fn render(report: &Report) -> String {
-    let ms = |tally: &Tally| {
-        format!(
-            "{:.0} ms",
-            Duration::from_micros(tally.gap_us).as_secs_f64() * 1000.0
-        )
-    };
-    let counts = |tally: &Tally| format!("{} / {}", tally.ok, tally.failed);
-    let rows = report.events.iter().map(|event| {
-        let mut row = vec![
-            event.name.clone(),
-            ms(&event.connects),
-            counts(&event.connects),
-            ms(&event.writes),
-            counts(&event.writes),
-            counts(&event.reads),
-        ];
-        row.extend(event.web.iter().flat_map(|web| [ms(web), counts(web)]));
-        row
-    });
-    let mut header = vec![
-        "EVENT",
-        "VIP OUTAGE",
-        "CONNECTS",
-        "WRITE OUTAGE",
-        "WRITES",
-        "READS",
-    ];
-    if report.events.iter().any(|event| event.web.is_some()) {
-        header.extend(["WEB OUTAGE", "REQUESTS"]);
-    }
     let deployment = report
         .deployment
         .as_ref()
         .map(|scaling| format!("\n{scaling}"));
     format!(
-        "\n{}\n\noutage: the longest time between two successes; counts: succeeded / failed\n\
-         {} writes acknowledged, {} lost{}",
-        table(&header, rows),
+        "\n{}\n{} writes acknowledged, {} lost{}",
+        outage::render(&report.events),
         report.acknowledged,
         report.lost.len(),
         deployment.unwrap_or_default()
@@ -311,6 +270,8 @@ fn render(report: &Report) -> String {
 
 #[cfg(test)]
 mod tests {
+    use khactl_lab::measure::Tally;
+
     use super::*;
 
     #[test]
@@ -322,14 +283,16 @@ mod tests {
                     name: "cp1 killed (holds the VIP)".into(),
                     connects: counted(900, 130, 271_400),
                     writes: counted(50, 1, 1_204_000),
-                    reads: counted(50, 0, 1_210_000),
+                    reads: Some(counted(50, 0, 1_210_000)),
+                    watch: None,
                     web: None,
                 },
                 Event {
                     name: "cp1 back".into(),
                     connects: counted(9000, 0, 4_000),
                     writes: counted(400, 0, 61_000),
-                    reads: counted(400, 0, 63_000),
+                    reads: Some(counted(400, 0, 63_000)),
+                    watch: None,
                     web: None,
                 },
             ],

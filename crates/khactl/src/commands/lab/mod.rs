@@ -1,11 +1,9 @@
 //! `khactl lab`: clusters of hosts in network namespaces on this machine.
 
-mod api;
 mod cluster;
 mod demo;
 mod hosts;
 mod invocation;
-mod kubeconfig;
 mod kubectl;
 mod log;
 mod nodes;

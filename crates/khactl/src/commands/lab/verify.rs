@@ -9,10 +9,10 @@ use khactl_errors::{chain, codes};
 use khactl_lab::measure::{Sample, SampleKind, now_us};
 use serde::{Deserialize, Serialize};
 
-use super::api::Api;
-use super::kubeconfig;
 use super::write::{CONFIG_MAPS, LABEL};
 use crate::cli::LabVerifyArgs;
+use crate::commands::outage::api::Api;
+use crate::commands::outage::kubeconfig;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
 

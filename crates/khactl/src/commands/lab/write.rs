@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use hyper::{Method, StatusCode};
-use khactl_lab::measure::{Sample, SampleKind, now_us};
+use hyper::Method;
+use khactl_lab::measure::{Sample, now_us};
 use tokio::time::MissedTickBehavior;
 
-use super::api::Api;
-use super::kubeconfig;
 use super::probe::json;
 use super::until_closed::until_closed;
 use crate::cli::LabWriteArgs;
+use crate::commands::outage::api::Api;
+use crate::commands::outage::kubeconfig;
 use crate::failure::Failure;
 use crate::output::line;
 
@@ -51,36 +51,18 @@ async fn write(api: &mut Api, name: &str, number: u64) -> Sample {
         "metadata": {"name": name, "labels": {LABEL: "true"}},
         "data": {"number": number.to_string()},
     });
-    let at_us = now_us();
-    let answer = api.call(Method::POST, CONFIG_MAPS, body.to_string()).await;
-    sample(SampleKind::Write, name, at_us, answer, StatusCode::CREATED)
+    Sample {
+        name: name.into(),
+        ..api
+            .sample(Method::POST, CONFIG_MAPS, body.to_string())
+            .await
+    }
 }
 
 async fn read(api: &mut Api, name: &str) -> Sample {
     let path = format!("{CONFIG_MAPS}/{name}");
-    let at_us = now_us();
-    let answer = api.call(Method::GET, &path, String::new()).await;
-    sample(SampleKind::Read, name, at_us, answer, StatusCode::OK)
-}
-
-fn sample(
-    kind: SampleKind,
-    name: &str,
-    at_us: u64,
-    answer: Result<(StatusCode, bytes::Bytes), String>,
-    wanted: StatusCode,
-) -> Sample {
-    let error = match answer {
-        Ok((status, _)) if status == wanted => String::new(),
-        Ok((status, _)) => status.to_string(),
-        Err(error) => error,
-    };
     Sample {
-        kind,
-        at_us,
-        took_us: now_us().saturating_sub(at_us),
-        ok: error.is_empty(),
         name: name.into(),
-        error,
+        ..api.sample(Method::GET, &path, String::new()).await
     }
 }

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use khactl_errors::{chain, codes};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde::Deserialize;
 
 use crate::failure::Failure;
@@ -40,13 +40,18 @@ struct UserEntry {
 }
 
 /// The API server's address and the TLS configuration.
-pub(super) struct Access {
+#[derive(Clone)]
+pub(crate) struct Access {
     /// `ADDRESS:PORT`
-    pub(super) server: String,
-    pub(super) config: Arc<ClientConfig>,
+    pub(crate) server: String,
+    /// The name that the server's certificate must have.
+    pub(crate) name: ServerName<'static>,
+    pub(crate) config: Arc<ClientConfig>,
+    /// Whether the file has further clusters or users, which were ignored.
+    pub(crate) has_others: bool,
 }
 
-pub(super) fn read(path: &Path) -> Result<Access, Failure> {
+pub(crate) fn read(path: &Path) -> Result<Access, Failure> {
     let unusable = |cause: String| {
         Failure::new(
             codes::LAB_KUBECONFIG_INVALID,
@@ -59,19 +64,23 @@ pub(super) fn read(path: &Path) -> Result<Access, Failure> {
     parse(&text).map_err(unusable)
 }
 
-fn parse(text: &str) -> Result<Access, String> {
-    let file: File = serde_saphyr::from_str(text).map_err(|error| chain(&error))?;
+pub(crate) fn parse(text: &str) -> Result<Access, String> {
+    // The parser's error would quote the text, which holds a key.
+    let file: File = serde_saphyr::from_str(text)
+        .map_err(|_| "it is not a kubeconfig with an embedded CA, client certificate and key")?;
+    let has_others = file.clusters.len() > 1 || file.users.len() > 1;
     let cluster = file.clusters.into_iter().find_map(|entry| entry.cluster);
     let user = file.users.into_iter().find_map(|entry| entry.user);
     let (Some(cluster), Some(user)) = (cluster, user) else {
         return Err("it has no cluster or no user".into());
     };
-    let server = cluster
-        .server
-        .strip_prefix("https://")
-        .ok_or("its server is not an https:// URL")?
-        .trim_end_matches('/')
-        .to_owned();
+    let url = cluster.server.parse::<hyper::Uri>().unwrap_or_default();
+    let (Some("https"), Some(host)) = (url.scheme_str(), url.host()) else {
+        return Err("its server is not an https:// URL".into());
+    };
+    let server = format!("{host}:{}", url.port_u16().unwrap_or(443));
+    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+        .map_err(|error| chain(&error))?;
     let mut roots = RootCertStore::empty();
     for ca in certificates(&cluster.certificate_authority_data)? {
         roots.add(ca).map_err(|error| chain(&error))?;
@@ -87,7 +96,9 @@ fn parse(text: &str) -> Result<Access, String> {
         .map_err(|error| chain(&error))?;
     Ok(Access {
         server,
+        name,
         config: Arc::new(config),
+        has_others,
     })
 }
 
