@@ -18,7 +18,7 @@ khactl_hosts:
     khactl_cluster_name: prod
     khactl_vip_addresses:
       - 10.77.0.100/24
-    khactl_kubernetes_version: v1.34.3
+    khactl_kubernetes_version: v1.36.7
     # The recommended security settings. encryptSecrets cannot be turned off again.
     khactl_security:
       encryptSecrets: true
@@ -28,10 +28,10 @@ khactl_hosts:
       serviceAccountKey: rsa
     # The bundle on the machine that runs Ansible, as `khactl bundle create` made it, and the digest that it printed. It is
     # brought to one host; the others fetch it from there.
-    khactl_bundle_source: /srv/khactl/v1.34.3.tar.gz
+    khactl_bundle_source: /srv/khactl/v1.36.7.tar.gz
     # khactl_bundle_digest: 64 hexadecimal digits
     # Or, where the first host reaches the release sites, these in its place:
-    # khactl_etcd_version: v3.5.36
+    # khactl_etcd_version: v3.6.17
     # khactl_bundle_mirror: https://mirror.example.org
     # khactl_bundle_proxy: http://proxy.example.org:3128
     # To run Pods on these hosts. The first host downloads the node bundle, unless you set khactl_nodes_bundle_source.

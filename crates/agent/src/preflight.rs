@@ -11,6 +11,7 @@ pub(crate) mod flags;
 mod gate;
 pub(crate) mod health_check;
 mod host;
+mod node;
 mod options;
 mod paths;
 pub(crate) mod rollout;
@@ -89,6 +90,9 @@ pub(crate) async fn findings(agent: &Agent, options: &Options) -> Vec<Finding> {
     let own = agent.member().and_then(|member| member.cluster.host());
     let witness = own.map_or(options.witness, |host| host.role == Role::Witness);
     all.extend(check(agent, spec, file, Ports::All, witness).await);
+    if let Some(spec) = spec {
+        all.extend(node::findings(agent, spec, witness).await);
+    }
     match spec {
         Some(spec) if options.joins => bundle::allow_fetchable(&mut all, spec, host_arch()).await,
         Some(spec) => all.extend(bundle::node_finding(spec).await),
@@ -151,6 +155,26 @@ async fn delays(agent: &Agent, round_trip_us: Option<u32>) -> Option<scheduling_
         Some(reported) => Some(reported),
         None => scheduling_delay::measure(round_trip_us).await,
     }
+}
+
+/// What does not keep this host from becoming a member, but would keep other hosts or its own kubelet from working.
+pub(crate) async fn host_warnings(agent: &Agent, spec: &ValidSpec, witness: bool) -> Vec<String> {
+    let mut found = host::quick_checks(agent, Some(spec)).await;
+    found.retain(|one| one.code == codes::FIREWALLD_CLOSED);
+    let node = node::findings(agent, spec, witness).await;
+    found.extend(
+        node.into_iter()
+            .filter(|one| one.level() == Level::Blocking),
+    );
+    found
+        .iter()
+        .map(|one| {
+            format!(
+                "{}: {} ({}); {}",
+                one.check, one.finding, one.code, one.cure
+            )
+        })
+        .collect()
 }
 
 /// Runs the quick checks.

@@ -6,6 +6,7 @@ mod cgroups;
 mod clock;
 mod disk_sync;
 mod echo;
+mod firewalld;
 mod leftovers;
 mod names;
 mod paths;
@@ -43,6 +44,8 @@ pub struct MachineFacts {
     pub leftovers: Leftovers,
     /// The components' accounts.
     pub users: UserFacts,
+    /// firewalld runs, and none of its permanent zones names the agent's service or port.
+    pub firewalld_closed: bool,
 }
 
 /// Inspects the file system rooted at `machine`, which is `/` except in tests. Process and kernel facts always come from the real host.
@@ -53,6 +56,8 @@ pub async fn inspect(machine: PathBuf) -> MachineFacts {
         swap: swap::areas(&machine),
         clock: clock::facts(&machine, &procfs::names()),
         leftovers: leftovers::facts(&machine, &procfs::names_in_own_network()),
+        firewalld_closed: procfs::names_in_own_network().contains("firewalld")
+            && !firewalld::names_agent(&machine),
         users: users::facts(&machine, &env::var_os("PATH").unwrap_or_default()),
     })
     .await

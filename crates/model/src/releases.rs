@@ -4,12 +4,12 @@ use chrono::{DateTime, NaiveDate};
 
 use crate::spec::KubernetesVersion;
 
-/// The Kubernetes release of a new cluster: the newest patch release of the newest tested minor version.
-pub const DEFAULT_KUBERNETES: &str = "v1.34.13";
+/// The Kubernetes release of a new cluster: the newest patch release of a minor version that upstream supports.
+pub const DEFAULT_KUBERNETES: &str = "v1.36.7";
 /// The release that the lab and `make test` run: the newest that conda-forge has.
 pub const LAB_KUBERNETES: &str = "v1.34.3";
 /// The etcd release for [`DEFAULT_KUBERNETES`].
-pub const DEFAULT_ETCD: &str = ETCD_3_5;
+pub const DEFAULT_ETCD: &str = ETCD_3_6;
 /// `spec.addons.coredns.minVersion` of a new spec. kubeadm's tags lack its security fixes.
 pub const DEFAULT_COREDNS: &str = "v1.14.7";
 /// The first minor version of Kubernetes for which khactl recommends [`DEFAULT_COREDNS`].
@@ -117,9 +117,9 @@ pub struct EtcdMinor {
 #[rustfmt::skip]
 pub const ETCD: [EtcdMinor; 4] = [
     EtcdMinor { number: 4, consistent: 0, watch_progress: 31, upgradable: 0,  recommended: 0,  newest: 0 },
-    EtcdMinor { number: 5, consistent: 3, watch_progress: 13, upgradable: 32, recommended: 33, newest: 36 },
-    EtcdMinor { number: 6, consistent: 0, watch_progress: 0,  upgradable: 11, recommended: 14, newest: 17 },
-    EtcdMinor { number: 7, consistent: 0, watch_progress: 0,  upgradable: 0,  recommended: 1,  newest: 4 },
+    EtcdMinor { number: 5, consistent: 3, watch_progress: 13, upgradable: 32, recommended: 36, newest: 36 },
+    EtcdMinor { number: 6, consistent: 0, watch_progress: 0,  upgradable: 11, recommended: 17, newest: 17 },
+    EtcdMinor { number: 7, consistent: 0, watch_progress: 0,  upgradable: 0,  recommended: 4,  newest: 4 },
 ];
 
 impl EtcdMinor {
@@ -143,14 +143,13 @@ mod tests {
         let default = Minor::nearest_to(DEFAULT_KUBERNETES);
         assert_eq!(
             KUBERNETES.into_iter().rfind(|row| row.tested),
-            Some(default)
+            Some(Minor::nearest_to(LAB_KUBERNETES))
         );
         assert_eq!(default.etcd, DEFAULT_ETCD);
         assert_eq!(
             DEFAULT_KUBERNETES,
             format!("v1.{}.{}", default.number, default.patch)
         );
-        assert_eq!(Minor::nearest_to(LAB_KUBERNETES), default);
         let newest = ETCD.map(|row| format!("3.{}.{}", row.number, row.newest));
         assert_eq!(newest[1..3], [ETCD_3_5, ETCD_3_6]);
     }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use khactl_errors::codes;
-use khactl_model::nodes::{Desired, NodeConfig};
+use khactl_model::nodes::{Desired, NodeConfig, VXLAN_PORT};
 use khactl_proto::v1::Finding;
 use khactl_proto::v1::finding::Level;
 use serde_json::Value;
@@ -41,7 +41,10 @@ pub(crate) async fn run(config: &Config, desired: Option<&Desired>) -> Vec<Findi
         let ranges = desired
             .map(|desired| desired.pod_cidrs.clone())
             .unwrap_or_default();
-        for problem in khactl_overlay::preflight(&config.overlay(), &ranges).await {
+        let port = desired
+            .and_then(|desired| desired.network.as_ref()?.vxlan_port)
+            .unwrap_or(VXLAN_PORT);
+        for problem in khactl_overlay::preflight(&config.overlay(), &ranges, port).await {
             let check = format!("pod network {}", problem.subject);
             findings.push(finding(
                 check.trim_end(),

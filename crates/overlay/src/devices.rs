@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use khactl_model::spec::AddressPrefix;
@@ -58,7 +58,7 @@ pub(crate) fn ensure(network: &Network, mac: Mac) -> io::Result<Devices> {
         network,
     );
 
-    let mut ensure_device = |name: &str, mac: Mac, source: Option<IpAddr>| -> io::Result<u32> {
+    let mut ensure_device = |name: &str, mac: Mac, source: Option<SocketAddr>| -> io::Result<u32> {
         let link = match links.iter().find(|link| link.name == name) {
             // The bridge is never replaced, because Pods are attached to it.
             Some(link)
@@ -96,7 +96,8 @@ pub(crate) fn ensure(network: &Network, mac: Mac) -> io::Result<Devices> {
         })?;
         Ok(link.index)
     };
-    let index = ensure_device(VXLAN, mac, Some(network.address)).map_err(context(VXLAN))?;
+    let source = SocketAddr::new(network.address, network.config.port());
+    let index = ensure_device(VXLAN, mac, Some(source)).map_err(context(VXLAN))?;
     // Without an address of its own, a bridge takes that of a Pod, and changes it when the Pod ends.
     let mut own = mac;
     own[0] = 0x6e;

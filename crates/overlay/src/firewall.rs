@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use khactl_model::nodes::{VXLAN_PORT, overlay_range};
+use khactl_model::nodes::overlay_range;
 use khactl_netlink::channel::Channel;
 use khactl_netlink::message::{DUMP, Message, find_text};
 
@@ -70,7 +70,7 @@ fn keyword(address: IpAddr) -> &'static str {
 
 /// The forward chain keeps Pods from sending VXLAN packets, to which masquerading would give a peer's address.
 fn ruleset(network: &Network) -> String {
-    let own = network.address;
+    let (own, port) = (network.address, network.config.port());
     let ip = keyword(own);
     let hosts: BTreeSet<IpAddr> = network
         .peers
@@ -96,12 +96,12 @@ delete table inet {TABLE}
 table inet {TABLE} {{
   chain input {{
     type filter hook input priority -10;
-    udp dport {VXLAN_PORT} iifname != {{ "{BRIDGE}", "{VXLAN}" }} {ip} daddr {own} {ip} saddr {{ {hosts} }} accept
-    udp dport {VXLAN_PORT} drop
+    udp dport {port} iifname != {{ "{BRIDGE}", "{VXLAN}" }} {ip} daddr {own} {ip} saddr {{ {hosts} }} accept
+    udp dport {port} drop
   }}
   chain forward {{
     type filter hook forward priority -10;
-    udp dport {VXLAN_PORT} iifname {{ "{BRIDGE}", "{VXLAN}" }} {ip} daddr {{ {hosts} }} drop
+    udp dport {port} iifname {{ "{BRIDGE}", "{VXLAN}" }} {ip} daddr {{ {hosts} }} drop
   }}
   chain postrouting {{
     type nat hook postrouting priority 110;

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::Path;
 
-use khactl_model::nodes::VXLAN_PORT;
 use khactl_model::spec::AddressPrefix;
 
 use crate::layout::{BRIDGE, VXLAN, routed_ranges};
@@ -56,13 +55,14 @@ pub(crate) async fn firewalld_runs(options: &Options) -> bool {
 pub(crate) async fn open_firewalld(
     options: &Options,
     interface: &str,
+    port: u16,
     pod_cidrs: &[AddressPrefix],
 ) -> io::Result<()> {
     let default = firewall_cmd("--get-default-zone").await?;
     let zone = firewall_cmd(&format!("--get-zone-of-interface={interface}"))
         .await
         .unwrap_or(default);
-    let mut settings = vec![(zone, format!("port={VXLAN_PORT}/udp"))];
+    let mut settings = vec![(zone, format!("port={port}/udp"))];
     for range in routed_ranges(pod_cidrs) {
         settings.push(("trusted".to_owned(), format!("source={range}")));
     }

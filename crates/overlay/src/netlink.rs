@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use khactl_model::nodes::VXLAN_PORT;
 use khactl_model::spec::AddressPrefix;
 use khactl_netlink::channel::Channel;
 pub(crate) use khactl_netlink::frames::Mac;
@@ -52,8 +51,8 @@ pub(crate) struct Link {
     /// It is a port of a bridge or a bond.
     pub(crate) attached: bool,
     pub(crate) loopback: bool,
-    /// The outer source address of a VXLAN device that has khactl's network identifier and port.
-    pub(crate) source: Option<IpAddr>,
+    /// The outer source address and the port of a VXLAN device that has khactl's network identifier.
+    pub(crate) source: Option<SocketAddr>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,13 +89,12 @@ impl Netlink {
             let source = find(attributes, IFLA_LINKINFO)
                 .filter(|info| find_text(info, IFLA_INFO_KIND) == Some("vxlan"))
                 .and_then(|info| find(info, IFLA_INFO_DATA))
-                .filter(|data| {
-                    find_u32(data, IFLA_VXLAN_ID) == Some(VNI)
-                        && find(data, IFLA_VXLAN_PORT) == Some(&VXLAN_PORT.to_be_bytes())
-                })
+                .filter(|data| find_u32(data, IFLA_VXLAN_ID) == Some(VNI))
                 .and_then(|data| {
-                    find_address(data, IFLA_VXLAN_LOCAL)
-                        .or_else(|| find_address(data, IFLA_VXLAN_LOCAL6))
+                    let address = find_address(data, IFLA_VXLAN_LOCAL)
+                        .or_else(|| find_address(data, IFLA_VXLAN_LOCAL6))?;
+                    let port = find(data, IFLA_VXLAN_PORT)?.try_into().ok()?;
+                    Some(SocketAddr::new(address, u16::from_be_bytes(port)))
                 });
             let flags = word(header, 2)?;
             Some(Link {
@@ -122,7 +120,7 @@ impl Netlink {
         &mut self,
         name: &str,
         mac: Mac,
-        source: Option<IpAddr>,
+        source: Option<SocketAddr>,
     ) -> io::Result<Link> {
         let mut request = Message::default();
         request.begin(RTM_NEWLINK, ACK | CREATE | EXCL, &[0; 16]);
@@ -133,14 +131,14 @@ impl Netlink {
             request.text(IFLA_INFO_KIND, "vxlan");
             let data = request.nest(IFLA_INFO_DATA);
             request.attribute(IFLA_VXLAN_ID, &VNI.to_ne_bytes());
-            request.attribute(IFLA_VXLAN_PORT, &VXLAN_PORT.to_be_bytes());
+            request.attribute(IFLA_VXLAN_PORT, &source.port().to_be_bytes());
             request.attribute(IFLA_VXLAN_LEARNING, &[0]);
             if source.is_ipv4() {
-                request.attribute(IFLA_VXLAN_LOCAL, &octets(source));
+                request.attribute(IFLA_VXLAN_LOCAL, &octets(source.ip()));
                 // The inner packet has its own checksum, and some drivers compute the outer one wrongly.
                 request.attribute(IFLA_VXLAN_UDP_CSUM, &[0]);
             } else {
-                request.attribute(IFLA_VXLAN_LOCAL6, &octets(source));
+                request.attribute(IFLA_VXLAN_LOCAL6, &octets(source.ip()));
             }
             request.end(data);
         } else {

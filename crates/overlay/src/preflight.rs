@@ -4,7 +4,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use khactl_errors::codes;
-use khactl_model::nodes::VXLAN_PORT;
 use khactl_model::spec::AddressPrefix;
 use khactl_model::status::Problem;
 
@@ -13,9 +12,9 @@ use crate::netlink::{Netlink, Route};
 use crate::{Options, problem, tools};
 
 /// Reports overlapping routes of the host, a taken VXLAN port and missing tools. It ignores its own devices, and changes nothing.
-pub async fn preflight(options: &Options, pod_cidrs: &[AddressPrefix]) -> Vec<Problem> {
+pub async fn preflight(options: &Options, pod_cidrs: &[AddressPrefix], port: u16) -> Vec<Problem> {
     let ranges = routed_ranges(pod_cidrs);
-    let mut problems = tools::blocking(move || conflicts(&ranges))
+    let mut problems = tools::blocking(move || conflicts(&ranges, port))
         .await
         .unwrap_or_else(|error| {
             vec![problem(
@@ -43,7 +42,7 @@ pub async fn preflight(options: &Options, pod_cidrs: &[AddressPrefix]) -> Vec<Pr
     problems
 }
 
-fn conflicts(ranges: &[AddressPrefix]) -> io::Result<Vec<Problem>> {
+fn conflicts(ranges: &[AddressPrefix], port: u16) -> io::Result<Vec<Problem>> {
     let mut netlink = Netlink::open()?;
     let links = netlink.links()?;
     let device = |route: &Route| {
@@ -68,8 +67,7 @@ fn conflicts(ranges: &[AddressPrefix]) -> io::Result<Vec<Problem>> {
         }
     }
     let is_taken = |any: IpAddr| {
-        UdpSocket::bind((any, VXLAN_PORT))
-            .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+        UdpSocket::bind((any, port)).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
     };
     let is_own = links.iter().any(|link| link.name == VXLAN && link.up);
     if !is_own && (is_taken(Ipv4Addr::UNSPECIFIED.into()) || is_taken(Ipv6Addr::UNSPECIFIED.into()))
@@ -77,8 +75,8 @@ fn conflicts(ranges: &[AddressPrefix]) -> io::Result<Vec<Problem>> {
         problems.push(problem(
             codes::OVERLAY_PORT_TAKEN,
             "",
-            format!("port {VXLAN_PORT}/udp, which the pod network needs, is in use"),
-            "remove the other overlay network; `ip -d link show type vxlan` and `ss -ulpn` show what uses the port",
+            format!("port {port}/udp, which the pod network needs, is in use"),
+            "remove the other overlay network, or set spec.nodes.vxlanPort; `ip -d link show type vxlan` and `ss -ulpn` show what uses the port",
         ));
     }
     Ok(problems)

@@ -69,8 +69,8 @@ struct Reconciler {
     firewall: Firewall,
     /// When the host's firewall was last checked, and the result.
     host_firewall: Option<(Duration, Option<Problem>)>,
-    /// The interface for which the running firewalld has been configured.
-    opened: Option<String>,
+    /// The interface and the port for which the running firewalld has been configured.
+    opened: Option<(String, u16)>,
     /// Whether a probe has found the VXLAN port blocked.
     blocked: bool,
     probes: Option<Probes>,
@@ -150,7 +150,9 @@ impl Reconciler {
         let owned = network.clone();
         let devices = tools::blocking(move || devices::ensure(&owned, mac)).await?;
         sysctls::forward_on_own_devices()?;
+        let port = network.config.port();
         if reloaded
+            || self.opened.as_ref().is_some_and(|(_, old)| *old != port)
             || self
                 .host_firewall
                 .as_ref()
@@ -183,11 +185,12 @@ impl Reconciler {
         network: &Network,
         interface: String,
     ) -> io::Result<()> {
+        let wanted = (interface, network.config.port());
         if !host_services::firewalld_runs(options).await {
             self.opened = None;
-        } else if self.opened.as_ref() != Some(&interface) {
-            host_services::open_firewalld(options, &interface, &network.pod_cidrs).await?;
-            self.opened = Some(interface);
+        } else if self.opened.as_ref() != Some(&wanted) {
+            host_services::open_firewalld(options, &wanted.0, wanted.1, &network.pod_cidrs).await?;
+            self.opened = Some(wanted);
         }
         iptables::allow_forwarding(&network.pod_cidrs).await
     }

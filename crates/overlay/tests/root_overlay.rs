@@ -351,6 +351,28 @@ fn probes_tell_a_blocked_port_a_lost_host_and_a_small_mtu_apart_and_need_no_icmp
 }
 
 #[test]
+fn running_pods_move_to_another_vxlan_port() {
+    let (_switch, [one, two, _third]) = hosts();
+    let [first, second] =
+        [(&one, 1), (&two, 2)].map(|(host, id)| Agent::start(host, network("10.77.0.", id)));
+    let (near, far) = (first.pod(&one, 1), second.pod(&two, 2));
+    for (host, agent) in [(&one, &first), (&two, &second)] {
+        host.sh("nft 'table inet site { chain input { type filter hook input priority 0; udp dport 8472 drop; }; }'");
+        agent
+            .wanted
+            .send_modify(|wanted| wanted.as_mut().unwrap().config.vxlan_port = Some(8_473));
+        until("the device has the new port and its routes", || {
+            let state = host.sh("ip -d link show type vxlan; ip route");
+            state.contains("dstport 8473") && state.contains("198.19.240.3")
+        });
+        assert!(host.sh("nft list ruleset").contains("udp dport 8473 drop"));
+    }
+    near.send(&far, "10.244.2.2");
+    first.stop();
+    second.stop();
+}
+
+#[test]
 fn only_peers_reach_the_vxlan_port() {
     let (_switch, [one, two, stranger]) = hosts();
     let [first, second] = [(&one, 1), (&two, 2)].map(|(host, id)| {
@@ -490,6 +512,7 @@ fn preflight_names_conflicts_and_a_reset_leaves_another_kubelets_rules() {
             block_on(khactl_overlay::preflight(
                 &options(&directory),
                 &pod_cidrs(),
+                VXLAN_PORT,
             ))
         });
         problems.into_iter().map(|problem| problem.code).collect()

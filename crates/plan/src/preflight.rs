@@ -6,6 +6,7 @@ pub mod cgroups;
 pub mod clock;
 pub mod disk_sync;
 pub mod etcd_timing;
+pub mod firewall;
 pub mod kernel;
 pub mod leftovers;
 pub mod names;

@@ -35,3 +35,9 @@
       | default([], true) | join(' ') if khactl_end.rc | default(1) != 0 else 'see above, and `khactl status`' }}"
     quiet: true
   run_once: true
+
+- name: Show how to test the cluster
+  ansible.builtin.debug:
+    msg: "When the playbook has finished, run `khactl check` on {{ khactl_founder }} to test the cluster, and `khactl check --failover` to test the VIP."
+  run_once: true
+  when: not ansible_check_mode

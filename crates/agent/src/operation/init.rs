@@ -120,6 +120,9 @@ pub(crate) async fn run(
         crate::nodes::local::refuse_node(CONTEXT, &agent.config, None).await?;
         check_host(agent, &spec, &request.file, CONTEXT).await?;
         crate::bundle::nodes::check_spec(&spec).await?;
+        for warning in Box::pin(preflight::host_warnings(agent, &spec, false)).await {
+            progress.warn("check", &warning).await;
+        }
         if import.is_none() {
             argument_files::check_first_host(CONTEXT, &agent.config, &spec).await?;
         }

@@ -204,9 +204,9 @@ async fn enrol(
         if let Some(warning) = files.run(CONTEXT, &agent.config).await? {
             progress.warn("admit", &warning).await;
         }
-        for warning in
-            preflight::sites::join_warnings(&agent.config.host_name, &spec, &dry_run).await
-        {
+        let host = Box::pin(preflight::host_warnings(agent, &spec, dry_run.witness)).await;
+        let sites = preflight::sites::join_warnings(&agent.config.host_name, &spec, &dry_run).await;
+        for warning in host.into_iter().chain(sites) {
             progress.warn("admit", &warning).await;
         }
         admit(&mut client, endpoint, &admission, false).await?

@@ -5,7 +5,9 @@ use khactl_errors::{chain, codes};
 use khactl_host::network;
 use khactl_host::preflight::{self as gather, MachineFacts};
 use khactl_model::spec::ValidSpec;
-use khactl_plan::preflight::{cgroups, clock, disk_sync, kernel, leftovers, names, swap, users};
+use khactl_plan::preflight::{
+    cgroups, clock, disk_sync, firewall, kernel, leftovers, names, swap, users,
+};
 use khactl_proto::v1::{Finding, finding::Level};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,6 +25,7 @@ pub(super) async fn quick_checks(agent: &Agent, spec: Option<&ValidSpec>) -> Vec
         clock: clock_facts,
         leftovers: left,
         users: accounts,
+        firewalld_closed,
     } = gather::inspect(PathBuf::from("/")).await;
     let active = active_spec(agent);
     let spec = spec.or(active.as_ref());
@@ -38,6 +41,7 @@ pub(super) async fn quick_checks(agent: &Agent, spec: Option<&ValidSpec>) -> Vec
         cgroups::check(&groups),
         swap::check(&areas),
     ];
+    found.extend(firewalld_closed.then(firewall::closed));
     found.extend(clock::check(&clock_facts));
     found.extend(leftovers::check(&left, declared));
     found.extend(users::check(&accounts, mode));

@@ -5,6 +5,7 @@ use std::path::Path;
 use khactl_bundle::Store;
 use khactl_errors::codes;
 use khactl_model::command::INIT_ON_RECORD;
+use khactl_model::releases::{LAB_KUBERNETES, Minor};
 use khactl_proto::v1::finding::Level;
 use khactl_proto::v1::{
     Finding, InitRequest, InitWithCaRequest, PreflightRequest, ReadConfigRequest,
@@ -19,12 +20,23 @@ use crate::output::{Output, line, warn};
 use crate::refusal::failure;
 
 const CHECKING: &str = "check this host";
-/// The preflight checks that `init` also enforces, and that do not depend on the bundle.
-const EARLY_CHECKS: [&str; 4] = ["spec", "vip", "address", "ports"];
-
-/// Shown before the download, while another choice costs nothing.
-const OLD_DEFAULT: &str = "this minor version of Kubernetes is the newest that khactl has been tested with, but is past its end of life; \
-    for a supported release, press Ctrl-C and pass `--kubernetes stable`";
+/// The preflight checks that `init` also enforces, and that do not depend on the bundle. Those of khanode begin with `node`.
+const HOST_CHECKS: [&str; 14] = [
+    "spec",
+    "vip",
+    "address",
+    "ports",
+    "disk",
+    "kernel",
+    "cgroups",
+    "swap",
+    "clock",
+    "leftovers",
+    "users",
+    "firewall",
+    "fencing",
+    "node",
+];
 
 const ADD_NODES: &str = "
 To add a node, run this here, and then run the command that it prints on the node:
@@ -33,6 +45,10 @@ To add a node, run this here, and then run the command that it prints on the nod
 const NEXT_STEPS: &str = "
 To add two hosts, run this here, and then run the command that it prints on each of them:
   khactl token create --uses 2 --print-join-command
+
+When the hosts have joined, test the cluster, and then a failover on your network:
+  khactl check
+  khactl check --failover
 
 Backups are off. To turn them on:
   khactl backup keygen --out backup.key    # store this file outside the cluster
@@ -66,6 +82,7 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
         provide_bundle(agent, args, &spec, active.is_some(), output).await?;
         (spec.yaml, new_spec::FILE.to_owned())
     };
+    let hint = untested_hint(&spec_yaml);
     let absolute = |path: Option<&Path>| path.map_or(Ok(String::new()), input::absolute);
     let request = InitRequest {
         spec_yaml,
@@ -77,7 +94,7 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
         backup::require_support(agent, "import a kubeadm cluster").await?;
     }
     let last = args.no_wait.then_some(INIT_ON_RECORD);
-    if let Some((chain_pem, key_pem)) = ca {
+    let outcome = if let Some((chain_pem, key_pem)) = ca {
         let mut client = agent.keys().await?;
         let answer = client.init_with_ca(InitWithCaRequest {
             spec_yaml: request.spec_yaml,
@@ -85,7 +102,7 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
             chain_pem,
             key_pem,
         });
-        operation::follow_until(last, "init", agent, answer, args.timeout, output).await?;
+        operation::follow_until(last, "init", agent, answer, args.timeout, output).await
     } else {
         let mut client = agent.connect().await?;
         operation::follow_until(
@@ -96,8 +113,12 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
             args.timeout,
             output,
         )
-        .await?;
-    }
+        .await
+    };
+    outcome.map_err(|mut failed| {
+        failed.advice.extend(hint);
+        failed
+    })?;
     if args.file.is_none() && output.format == Format::Table {
         if args.spec.nodes {
             line(ADD_NODES)?;
@@ -105,6 +126,18 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
         line(NEXT_STEPS)?;
     }
     Ok(())
+}
+
+/// A further line of advice for a failure, if the tests have not run the spec's minor version.
+fn untested_hint(spec_yaml: &str) -> Option<String> {
+    let tree: serde_json::Value = serde_saphyr::from_str(spec_yaml).ok()?;
+    let version = tree["spec"]["controlPlane"]["kubernetesVersion"].as_str()?;
+    (!Minor::nearest_to(version).tested).then(|| {
+        format!(
+            "\nkhactl has been tested with Kubernetes {LAB_KUBERNETES}, but not with {}; if a component does not start, try that release",
+            version.escape_debug()
+        )
+    })
 }
 
 /// The error for `--vip` with `--endpoint`.
@@ -163,16 +196,16 @@ async fn provide_bundle(
         })
         .await
         .map_err(|status| failure(agent, CHECKING, &status))?;
-    refuse_blocking(&checked.get_ref().findings)?;
-    if !spec.bundle.present
-        && args
-            .spec
-            .kubernetes
-            .as_deref()
-            .is_none_or(|named| named == DEFAULT_KUBERNETES)
-        && output.format == Format::Table
-    {
-        warn(OLD_DEFAULT);
+    let findings = checked.into_inner().findings;
+    refuse_blocking(&findings)?;
+    if output.format == Format::Table {
+        // The agent repeats the spec's warnings.
+        for found in of_host(&findings, Level::Warning).filter(|found| found.check != "spec") {
+            warn(&format!(
+                "{} ({}); {}",
+                found.finding, found.code, found.cure
+            ));
+        }
     }
     missing.into_iter().try_for_each(|wanted| {
         bundle::download(
@@ -184,15 +217,16 @@ async fn provide_bundle(
     })
 }
 
+fn of_host(findings: &[Finding], level: Level) -> impl Iterator<Item = &Finding> {
+    findings.iter().filter(move |found| {
+        let subject = found.check.split(' ').next().unwrap_or_default();
+        found.level() == level && HOST_CHECKS.contains(&subject)
+    })
+}
+
 /// Fails as `init` would after the download.
 fn refuse_blocking(findings: &[Finding]) -> Result<(), Failure> {
-    let blocking: Vec<_> = findings
-        .iter()
-        .filter(|found| found.level() == Level::Blocking)
-        .filter(|found| {
-            EARLY_CHECKS.contains(&found.check.as_str()) || found.code == codes::DATA_DISK_FULL
-        })
-        .collect();
+    let blocking: Vec<_> = of_host(findings, Level::Blocking).collect();
     let code = match blocking.as_slice() {
         [] => return Ok(()),
         [only] => only.code.as_str(),
@@ -222,6 +256,26 @@ mod tests {
             code: code.into(),
             ..Finding::default()
         }
+    }
+
+    #[test]
+    fn a_host_that_cannot_run_the_cluster_downloads_nothing() {
+        for check in ["node swap", "node pod network nft", "leftovers", "kernel"] {
+            let found = finding(Level::Blocking, check, codes::NODE_HOST_SWAP);
+            assert!(refuse_blocking(&[found]).is_err(), "{check}");
+        }
+    }
+
+    #[test]
+    fn only_an_untested_version_is_suspected() {
+        let hint = |version: &str| {
+            untested_hint(&format!(
+                "spec: {{controlPlane: {{kubernetesVersion: {version}}}}}"
+            ))
+        };
+        assert!(hint("v1.99.0").unwrap().contains(LAB_KUBERNETES));
+        assert_eq!(hint(LAB_KUBERNETES), None);
+        assert_eq!(untested_hint("text"), None);
     }
 
     #[test]

@@ -140,13 +140,15 @@ pub(super) fn generate(
     })
 }
 
-/// The options with which an earlier release generated the `active` spec, if the default Kubernetes has changed since.
+/// The options that keep the version of the `active` spec, if that is or was the default.
 pub(super) fn of_rerun(args: &NewSpecArgs, active: &str) -> Option<NewSpecArgs> {
     let active = ClusterSpec::parse_stored(active).ok()?;
     let version = active.control_plane.kubernetes_version?.to_string();
-    (args.kubernetes.is_none() && version == former::KUBERNETES).then(|| NewSpecArgs {
-        kubernetes: Some(version),
-        ..args.clone()
+    (args.kubernetes.is_none() && former::KUBERNETES.contains(&version.as_str())).then(|| {
+        NewSpecArgs {
+            kubernetes: Some(version),
+            ..args.clone()
+        }
     })
 }
 
@@ -420,6 +422,8 @@ mod tests {
         rerun.keep_defaults_of(&active);
         let normal = |yaml: &str| ClusterSpec::parse(yaml).unwrap().to_yaml();
         assert_eq!(normal(&rerun.yaml), normal(&active));
+        let later = of_rerun(&args, &active.replace("v1.34.3", "v1.34.13")).unwrap();
+        assert_eq!(later.kubernetes.as_deref(), Some("v1.34.13"));
     }
 
     #[test]

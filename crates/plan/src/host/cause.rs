@@ -83,6 +83,7 @@ const CAUSES: [Cause; 10] = [
         advice: "check etcd on this host first, because the component depends on it",
         patterns: &[
             "error creating storage factory: context deadline exceeded",
+            "etcd grpc connection not ready",
             "unable to create storage backend",
             "127.0.0.1:2379: connect: connection refused",
             "127.0.0.1:2379: i/o timeout",
@@ -298,6 +299,15 @@ mod tests {
         let matched = |lines| code(KubeApiserver, "exit code 255", lines);
         assert_eq!(matched(&lines).as_deref(), Some("KHA3122"));
         assert_eq!(matched(&lines[1..]).as_deref(), Some("KHA3125"));
+    }
+
+    #[test]
+    fn unreachable_etcd_is_recognized_in_the_words_of_kubernetes_1_37() {
+        let line = "Error: error creating storage factory: etcd grpc connection not ready: context deadline exceeded";
+        assert_eq!(
+            code(KubeApiserver, "exit code 1", &[line]).as_deref(),
+            Some("KHA3125")
+        );
     }
 
     #[test]

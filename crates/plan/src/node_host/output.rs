@@ -99,7 +99,7 @@ pub(super) fn sandbox_starts(log: &str) -> impl Iterator<Item = Result<(), Sandb
         }
         Some(Err(if blames_host(error) {
             SandboxFault::Host
-        } else if has(&["sandbox image"]) {
+        } else if has(&["sandbox image", "failed to pull image"]) {
             SandboxFault::Image
         } else if has(&["failed to setup network"]) {
             SandboxFault::Network
@@ -109,4 +109,20 @@ pub(super) fn sandbox_starts(log: &str) -> impl Iterator<Item = Result<(), Sandb
             SandboxFault::Other
         }))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_pull_is_recognized_before_and_since_containerd_2_3() {
+        for error in ["failed to get sandbox image", "failed to pull image"] {
+            let line = format!("RunPodSandbox for web failed, error: {error} pause: i/o timeout");
+            assert!(
+                sandbox_starts(&line).eq([Err(SandboxFault::Image)]),
+                "{line}"
+            );
+        }
+    }
 }

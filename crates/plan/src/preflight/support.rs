@@ -1,7 +1,7 @@
 //! Whether upstream still supports a Kubernetes version, and whether khactl has been tested with it.
 
 use khactl_errors::codes;
-use khactl_model::releases::{Minor, NEWEST};
+use khactl_model::releases::{LAB_KUBERNETES, Minor, NEWEST};
 use khactl_model::spec::KubernetesVersion;
 use khactl_model::status::Problem;
 
@@ -15,7 +15,9 @@ const NOTICE_DAYS: i64 = 60;
 pub fn check(version: KubernetesVersion, wall_ms: i64) -> Vec<Finding> {
     let (row, minor) = (Minor::nearest(version), version.minor);
     let untested = |level, text: String| {
-        let advice = "try it on a test cluster first";
+        let advice = format!(
+            "test the running cluster with `khactl check`; the newest tested release is {LAB_KUBERNETES}"
+        );
         Finding::new(level, CHECK, codes::KUBERNETES_UNTESTED, text, advice)
     };
     if minor > NEWEST.number {

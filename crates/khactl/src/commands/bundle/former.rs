@@ -6,7 +6,10 @@ use khactl_model::releases::DEFAULT_KUBERNETES;
 use crate::cli::Format;
 use crate::output::{Output, warn};
 
-pub(in crate::commands) const KUBERNETES: &str = "v1.34.3";
+/// The default and the former ones, newest first.
+pub(in crate::commands) const KUBERNETES: [&str; 3] = [DEFAULT_KUBERNETES, "v1.34.13", UNDECLARED];
+/// What plain binaries without a manifest are taken for.
+const UNDECLARED: &str = "v1.34.3";
 const CONTAINERD: &str = "2.3.5";
 const RUNC: &str = "1.4.3";
 /// Each default, and the one before it.
@@ -27,25 +30,22 @@ pub(in crate::commands) fn default_kubernetes(
             !bundle.is_for_nodes() && bundle.arch == host_arch() && bundle.kubernetes == *version
         })
     };
-    if let Some(version) = [DEFAULT_KUBERNETES, KUBERNETES].into_iter().find(is_stored) {
+    if let Some(version) = KUBERNETES.into_iter().find(is_stored) {
         return version;
     }
-    let is_former = match source {
-        Source::Upstream => false,
-        Source::Directory(_) => source
-            .manifest()
-            .is_none_or(|manifest| manifest.kubernetes == KUBERNETES),
+    let mut defaults = KUBERNETES.into_iter();
+    let offered = match source {
+        Source::Upstream => None,
+        Source::Directory(_) => match source.manifest() {
+            Some(manifest) => defaults.find(|version| manifest.kubernetes == *version),
+            None => Some(UNDECLARED),
+        },
         // The download reports an unusable proxy.
-        Source::Mirror(_) => Access::to(source).is_ok_and(|access| {
-            source.lacks_kubernetes(DEFAULT_KUBERNETES, &access)
-                && !source.lacks_kubernetes(KUBERNETES, &access)
-        }),
+        Source::Mirror(_) => Access::to(source)
+            .ok()
+            .and_then(|access| defaults.find(|version| !source.lacks_kubernetes(version, &access))),
     };
-    if is_former {
-        KUBERNETES
-    } else {
-        DEFAULT_KUBERNETES
-    }
+    offered.unwrap_or(DEFAULT_KUBERNETES)
 }
 
 /// Repeats `attempt` with a former default for each one that a mirror lacks. `etcd_named`: the user chose etcd's version.
@@ -105,7 +105,7 @@ fn step_back(contents: &mut Contents, url: &str, etcd_named: bool) -> Option<&'s
 #[cfg(test)]
 mod tests {
     use khactl_bundle::node::NodeOptions;
-    use khactl_model::releases::{DEFAULT_ETCD, NEWEST};
+    use khactl_model::releases::DEFAULT_ETCD;
 
     use super::*;
 
@@ -121,8 +121,8 @@ mod tests {
             etcd: version.to_owned(),
         };
         let url = "/etcd-io/etcd/";
-        assert_eq!(tried(etcd(DEFAULT_ETCD), url, false), "3.5.33 3.5.30");
-        assert_eq!(tried(etcd(NEWEST.etcd), url, false), "3.6.14 3.5.30");
+        assert_eq!(tried(etcd("3.5.36"), url, false), "3.5.33 3.5.30");
+        assert_eq!(tried(etcd(DEFAULT_ETCD), url, false), "3.6.14 3.5.30");
         assert_eq!(tried(etcd(DEFAULT_ETCD), url, true), "");
         assert_eq!(tried(etcd(DEFAULT_ETCD), "/release/", false), "");
 
