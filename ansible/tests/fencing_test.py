@@ -29,3 +29,16 @@ class Fencing(unittest.TestCase):
             [problem] = filters["fence_problems"](devices)
             self.assertRegex(problem, f"n1.*{words}")
             self.assertNotIn("s3cret", problem)
+
+    def test_the_spec_has_only_what_the_inventory_asks_for(self):
+        plain = {"command": ["agent", "off"], "checkCommand": ["agent", "check"]}
+        self.assertEqual(filters["fence_spec"]({}, ["agent"], False, {}), {})
+        for devices, power_on, settings, fields in [
+            ({"n1": IPMI}, False, {}, plain),
+            ({"n1": IPMI}, True, {"maxFenced": 2}, {**plain, "powerOnCommand": ["agent", "on"], "maxFenced": 2}),
+            ({}, False, {"command": ["own"]}, {"command": ["own"]}),
+        ]:
+            self.assertEqual(filters["fence_spec"](devices, ["agent"], power_on, settings), {"spec": {"nodes": {"fencing": fields}}})
+
+    def test_power_on_needs_devices(self):
+        self.assertEqual(filters["fence_problems"]({}, True), ["khactl_fence_power_on needs khactl_fence_devices"])

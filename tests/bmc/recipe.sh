@@ -32,6 +32,7 @@ for protocol in ipmi redfish; do
   bmc=$work/$protocol
   mkdir "$bmc"
   touch "$bmc"/{power,requests}
+  echo "touch $bmc/power" >"$bmc/boot"
   scripts/bmc "$protocol" 127.0.0.1 6230 "$bmc" sh -c "sleep 1; rm $bmc/power" 2>"$bmc/log" &
   until [ -e "$bmc/options" ]; do
     kill -0 $! || fail "$(cat "$bmc/log")"
@@ -42,6 +43,10 @@ for protocol in ipmi redfish; do
   with
   expect 0 check "n1 is on"
   expect 1 reboot usage
+  KHACTL_FENCE_ACTION=check expect 0 check "n1 is on"
+  for pair in check:off check:on off:check off:on on:check on:off; do
+    KHACTL_FENCE_ACTION=${pair%:*} expect 1 "${pair#*:}" "khactl asked for '${pair%:*}'"
+  done
   node=n2 expect 1 off "n2.conf does not exist"
   chmod 0640 "$work/n1.conf"
   expect 1 off "mode 0600"
@@ -73,9 +78,20 @@ for protocol in ipmi redfish; do
   with action=reboot method=cycle
   expect 0 off "n1 is off"
   [ ! -e "$bmc/power" ] || fail "the machine is on"
-  expect 0 off "n1 is off"
+  KHACTL_FENCE_ACTION=off expect 0 off "n1 is off"
   expect 1 check "names another machine"
   [ "$(sort -u "$bmc/requests")" = off ] || fail "the BMC got: $(cat "$bmc/requests")"
+
+  touch "$bmc/stuck"
+  with power_timeout=2
+  expect 1 on "cannot power on"
+  rm "$bmc/stuck"
+  : >"$bmc/requests"
+  with action=reboot method=cycle
+  KHACTL_FENCE_ACTION=on expect 0 on "n1 is on"
+  expect 0 on "n1 is on"
+  [ -e "$bmc/power" ] || fail "the machine is off"
+  [ "$(cat "$bmc/requests")" = on ] || fail "the BMC got: $(cat "$bmc/requests")"
   grep -q 'chassis power off' "$work/calls" || fail "no call was recorded"
   ! grep -F "$secret" "$work/calls" || fail "the password is in arguments or the environment"
 done

@@ -3,7 +3,8 @@
 The files in its directory:
 
   power      The machine is on while this exists. It may be a symbolic link.
-  stuck      While this exists, a power-off is acknowledged and not carried out.
+  boot       The shell script that powers the machine on.
+  stuck      While this exists, a request is acknowledged and not carried out.
   requests   Gets a line for each request to change the power.
   options    The options for khactl-fence-agent. It appears when the BMC listens.
 """
@@ -32,11 +33,12 @@ class Machine:
         return self.switching is not None and self.switching.poll() is None
 
     def request(self, action: str) -> None:
-        """Like a real BMC, it answers before the power is off."""
+        """Like a real BMC, it answers before the power has changed."""
         with (self.directory / "requests").open("a") as requests:
             print(action, file=requests)
-        if action == "off" and not (self.directory / "stuck").exists() and not self.is_switching():
-            self.switching = subprocess.Popen(self.off_command)
+        command = {"off": self.off_command, "on": ["sh", str(self.directory / "boot")]}.get(action)
+        if command and not (self.directory / "stuck").exists() and not self.is_switching():
+            self.switching = subprocess.Popen(command)
 
     def publish(self, **options: object) -> None:
         new = self.directory / "options.new"
@@ -68,7 +70,7 @@ def serve_redfish(machine: Machine, address: str, port: int, password: str) -> N
     settings = {"FAKE_DRIVER": True, "AUTH_FILE": str(users), "STATE_DIR": str(machine.directory), "FEATURE_SET": "minimum"}
     app.configure(extra_config={f"SUSHY_EMULATOR_{name}": value for name, value in settings.items()})
     app.systems.get_power_state = lambda _: "On" if machine.is_on() else "Off"
-    app.systems.set_power_state = lambda _, state: machine.request("off" if state == "ForceOff" else state)
+    app.systems.set_power_state = lambda _, state: machine.request({"ForceOff": "off", "On": "on"}.get(state, str(state)))
     server = make_server(address, port, app, threaded=True, ssl_context=(str(certificate), str(key)))
     system = f"/redfish/v1/Systems/{app.systems.systems[0]}"
     machine.publish(

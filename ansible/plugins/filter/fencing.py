@@ -1,4 +1,4 @@
-"""The files of khactl-fence-agent, from khactl_fence_devices. No message contains a value, because it may be a password."""
+"""The spec fields and the files of khactl-fence-agent. No message contains a value, because it may be a password."""
 
 import re
 
@@ -20,9 +20,18 @@ def fence_files(devices):
     ]
 
 
-def fence_problems(devices):
+def fence_spec(devices, agent, power_on, settings):
+    """The part of the spec. It has only the fields that the inventory asks for, so that an older khactl reads it."""
+    actions = {"command": "off", "checkCommand": "check", **({"powerOnCommand": "on"} if power_on else {})}
+    fields = {**{field: [*agent, action] for field, action in actions.items() if devices}, **settings}
+    return {"spec": {"nodes": {"fencing": fields}}} if fields else {}
+
+
+def fence_problems(devices, power_on=False):
     """What makes the devices unusable. `khactl node check-fencing` finds the rest."""
     problems, owners = [], {}
+    if power_on and not devices:
+        problems.append("khactl_fence_power_on needs khactl_fence_devices")
     for node, options in devices.items():
         where = "khactl_fence_devices.%s" % node
         if not re.fullmatch(r"[a-z0-9][a-z0-9.-]*", str(node)):
@@ -44,4 +53,4 @@ class FilterModule:
 
     def filters(self):
         """The filters by name."""
-        return {"fence_files": fence_files, "fence_problems": fence_problems}
+        return {"fence_files": fence_files, "fence_problems": fence_problems, "fence_spec": fence_spec}

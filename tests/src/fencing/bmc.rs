@@ -33,6 +33,13 @@ impl Bmc {
         // A power cut deletes the namespace after the last process has exited.
         symlink(netns(node), directory.path().join("power"))?;
         fs::write(directory.path().join("requests"), "")?;
+        let boot = format!(
+            "exec '{}' lab start {} --name {}",
+            binaries_dir().join("khactl").display(),
+            node.name(),
+            cluster.lab().name().as_str()
+        );
+        fs::write(directory.path().join("boot"), boot)?;
         let mut command = Command::new("nsenter");
         command
             .arg(format!("--net={}", netns(client)))
@@ -70,7 +77,7 @@ impl Bmc {
         Ok(text.lines().map(str::to_owned).collect())
     }
 
-    /// A stuck BMC acknowledges a power-off, and leaves the node on.
+    /// A stuck BMC acknowledges a request, and leaves the power as it is.
     pub fn set_stuck(&self, is_stuck: bool) -> io::Result<()> {
         let flag = self.directory.path().join("stuck");
         if is_stuck {

@@ -26,7 +26,9 @@ khactl_nodes_proxy: {}
 khactl_nodes_pools: {}
 khactl_nodes_containerd: {}
 khactl_nodes_kubelet: {}
+khactl_nodes_fencing: {}
 khactl_fence_devices: {}
+khactl_fence_power_on: false
 khactl_fence_packages: [fence-agents, ipmitool]
 khactl_package: ""
 khactl_package_name: ""

@@ -138,6 +138,14 @@ argument_specs:
         type: dict
         default: {}
         description: The options of khactl-fence-agent for each node, by the node's name. Any entry turns on automatic fencing.
+      khactl_fence_power_on:
+        type: bool
+        default: false
+        description: Whether khactl-fence-agent powers a node on again after an automatic fence.
+      khactl_nodes_fencing:
+        type: dict
+        default: {}
+        description: Fields of spec.nodes.fencing, such as maxFenced, delay, shutdownGrace and startupGrace.
       khactl_fence_packages:
         type: list
         elements: str

@@ -31,9 +31,9 @@
     fail_msg: "{{ khactl_wrong }}"
     quiet: true
   vars:
-    khactl_wrong: "{{ khactl_fence_devices | khactl.cluster.fence_problems
+    khactl_wrong: "{{ khactl_fence_devices | khactl.cluster.fence_problems(khactl_fence_power_on | bool)
       + ([] if khactl_spec_whole.spec.nodes.bundle is defined else ['khactl_fence_devices needs khactl_nodes_enabled']) }}"
-  when: khactl_fence_devices | length > 0
+  when: khactl_fence_devices | length > 0 or khactl_fence_power_on | bool
 
 - name: Validate the inventory
   ansible.builtin.set_fact:

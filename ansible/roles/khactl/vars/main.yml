@@ -43,14 +43,9 @@ khactl_node_settings:
   containerd: "{{ khactl_nodes_containerd }}"
   kubelet: "{{ khactl_nodes_kubelet }}"
 khactl_pool_bundles: "{{ khactl_nodes_pools | khactl.cluster.pool_bundles }}"
+khactl_spec_fencing: "{{ khactl_fence_devices | khactl.cluster.fence_spec(khactl_fence_agent, khactl_fence_power_on | bool, khactl_nodes_fencing) }}"
 # The tarball installs the script in another directory than the packages.
 khactl_fence_agent: [/usr/bin/env, "PATH=/usr/local/bin:/usr/bin:/bin", khactl-fence-agent]
-khactl_spec_fencing:
-  spec:
-    nodes:
-      fencing:
-        command: "{{ khactl_fence_agent + ['off'] }}"
-        checkCommand: "{{ khactl_fence_agent + ['check'] }}"
 khactl_spec_whole: >-
   {{ khactl_spec_base
   | combine({'spec': {'vip': {'mode': 'routed'}}} if khactl_vip_mode == 'routed' else {}, recursive=true)
@@ -58,7 +53,7 @@ khactl_spec_whole: >-
   | combine(khactl_spec_nodes if khactl_nodes_enabled | bool else {}, recursive=true)
   | combine({'spec': {'nodes': khactl_node_settings | khactl.cluster.node_section}} if khactl_nodes_enabled | bool else {}, recursive=true)
   | combine({'spec': {'addons': {'metricsServer': {'enabled': khactl_metrics_server | bool}}}} if khactl_metrics_server is defined else {}, recursive=true)
-  | combine(khactl_spec_fencing if khactl_fence_devices | length > 0 else {}, recursive=true)
+  | combine(khactl_spec_fencing, recursive=true)
   | combine({'spec': {'security': khactl_security}} if khactl_security | length > 0 else {}, recursive=true)
   | combine({'spec': khactl_spec}, recursive=true)
   | khactl.cluster.with_kept_settings(khactl_kept | default({})) }}
