@@ -5,8 +5,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use khactl_tests::{Hosts, LONG, Packages, Version, bundle_versions, node_binaries, until};
+use khactl_tests::{
+    Hosts, LONG, Packages, Version, bundle_versions, node_binaries, try_until, until,
+};
 use serde_json::{Value, json};
 
 use super::nodes::{KERNEL_STAND_INS, add_group};
@@ -19,6 +22,22 @@ const PASSWORD: &str = "wombat-pull-password";
 const NESTED: &str = "[Service]
 Environment=KHACTL_NODE_NESTED=1
 ExecStartPre=/bin/sh -c 'mountpoint -q /proc/sys/kernel/panic || sh /root/stand-ins'
+";
+/// The fence command only creates this file on the member, and fails.
+const FENCE_ASKED: &str = "/run/fence-asked";
+/// Three times the delay before a fence.
+const FIRMWARE: Duration = Duration::from_secs(45);
+/// A container's network outlives its reboot. Stopping this unit cuts the node off from the member and the VIP, at the point of a shutdown
+/// at which a machine loses its network. Starting it ends the cut.
+const UPLINK: &str = "[Unit]
+Before=network-online.target
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=-ip route del blackhole 10.77.0.11
+ExecStart=-ip route del blackhole 10.77.0.100
+ExecStop=ip route add blackhole 10.77.0.11
+ExecStop=ip route add blackhole 10.77.0.100
 ";
 
 #[test]
@@ -41,6 +60,7 @@ fn playbooks_and_units_run_nodes() {
     assert!(changed_nothing(&checked), "{checked}");
 
     the_runtime_outlives_its_agent(&hosts, &inventory);
+    a_plain_reboot_is_not_fenced(&hosts);
     both_units_can_reboot_their_host(&hosts);
 
     let leaving = ["-e", "khactl_leaving=n1"];
@@ -87,6 +107,30 @@ fn the_runtime_outlives_its_agent(hosts: &Hosts, inventory: &Path) {
     hosts.sh(NODE, "systemctl is-active khanode").ok();
     await_nodes(hosts, &["cp1", "n1"]);
     assert_eq!(runtime(), before, "the runtime was restarted");
+}
+
+fn a_plain_reboot_is_not_fenced(hosts: &Hosts) {
+    let succeeds = |host: &str, script: &str| hosts.sh(host, script).is_ok().then_some(());
+    let fence = || succeeds(MEMBER, &format!("test -e {FENCE_ASKED}"));
+    let connect = || {
+        hosts.sh(NODE, "systemctl start uplink").ok();
+        await_nodes(hosts, &["cp1", "n1"]);
+    };
+    connect();
+    // The reboot may end the command's own session.
+    let outcome = hosts.sh(NODE, "touch /run/khactl-test-boot; reboot");
+    until(&format!("n1 has rebooted after {outcome}"), LONG, || {
+        succeeds(NODE, "test ! -e /run/khactl-test-boot")
+    });
+    assert!(try_until(FIRMWARE, fence).is_none(), "a reboot was fenced");
+    hosts.sh(MEMBER, "! ping -c 1 -W 1 10.77.0.12").ok();
+    connect();
+    hosts.step("a plain reboot was not fenced");
+
+    // The control also shows that khanode's start has ended the grace.
+    hosts.sh(NODE, "systemctl stop uplink").ok();
+    until("the same cut without a reboot is fenced", FIRMWARE, fence);
+    connect();
 }
 
 fn both_units_can_reboot_their_host(hosts: &Hosts) {
@@ -139,6 +183,7 @@ fn nest(hosts: &Hosts, host: &str) {
     let file = hosts.scratch().join("nested");
     for (text, path) in [
         (KERNEL_STAND_INS, "/root/stand-ins"),
+        (UPLINK, "/etc/systemd/system/uplink.service"),
         (NESTED, "/etc/systemd/system/khanode.service.d/nested.conf"),
     ] {
         fs::write(&file, text).expect("a file");
@@ -156,6 +201,7 @@ fn inventory(hosts: &Hosts) -> PathBuf {
         "khactl_metrics_server": false,
         "khactl_nodes_registries": {"registry.test": {"username": "ci", "password": PASSWORD}},
         "khactl_nodes_pools": {"batch": {"labels": {"tier": "batch"}}},
+        "khactl_nodes_fencing": {"command": ["/bin/sh", "-c", format!("touch {FENCE_ASKED}; exit 1")], "startupGrace": "30s"},
         "khactl_spec": {"addons": {
             "coredns": {"enabled": false},
             "kubeProxy": {"enabled": false},
