@@ -225,7 +225,7 @@ pub fn install(
         return Err(taken(target));
     }
     let (paths, manifest) = gather(options, &store.0.join(DOWNLOAD), on_progress)?;
-    let staging = Staging::begin(target, &manifest.bytes())?;
+    let staging = Staging::begin_on_member(target, &manifest.bytes())?;
     mark_operator_owned(&staging.path(""))?;
     for (binary, from) in &paths {
         let path = staging.path(binary);

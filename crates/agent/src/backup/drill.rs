@@ -1,16 +1,17 @@
 //! A drill: restores the newest backup into a throw-away control plane, reads from it, and records the result.
 
 mod control_plane;
+pub(crate) mod snapshot;
 
 use khactl_backup::{Catalog, Keys, Signer};
 use khactl_errors::codes;
 use khactl_model::command::Command;
-use khactl_model::spec::BackupSpec;
+use khactl_model::spec::{BackupSpec, ValidSpec};
 use khactl_model::state::{DrillRecord, DrillResult};
 use khactl_plan::maintenance::backup::drill_is_due;
 use std::time::Duration;
 
-use super::rebuild::EtcdTools;
+use super::rebuild::{Data, EtcdTools};
 use super::source::{self, Selection, Source, Verified};
 use super::targets::{BackupTarget, open_targets};
 use super::{ProgressText, managed_spec, with_cluster_keys};
@@ -88,12 +89,7 @@ pub(crate) async fn run(
     }
     let (result, text) = match outcome {
         Ok(text) => (DrillResult::Passed, text),
-        Err(error)
-            if [codes::DRILL_SKIPPED, codes::INSUFFICIENT_DISK_SPACE]
-                .contains(&error.code.as_str()) =>
-        {
-            (DrillResult::Skipped, error.cause)
-        }
+        Err(error) if lacks_resources(&error) => (DrillResult::Skipped, error.cause),
         Err(error) => (DrillResult::Failed, error.cause),
     };
     let record = DrillRecord {
@@ -143,31 +139,8 @@ async fn restore(
         at_ms,
         ..
     } = source::verify(&cluster.config, &source, wanted, detail).await?;
-    let size = data.size();
-    require_memory(available_memory(), size)?;
-    data.require_space(&data.work.path(""))?;
-    let tools = EtcdTools::of(&spec, &agent.digests, &data.work).await?;
-    let rebuilt = data
-        .rebuild(&tools, &spec, ("drill", "http://127.0.0.1:2380"), detail)
-        .await?;
-    detail.send_replace("starting etcd and kube-apiserver on the restored data".to_owned());
-    let throwaway = control_plane::ControlPlane::prepare(
-        data.work,
-        tools,
-        size,
-        &spec,
-        &agent.digests,
-        &contents.encryption()?,
-    )
-    .await?;
-    let (namespaces, secrets) = throwaway.count().await?;
-    if namespaces == 0 || secrets != rebuilt.secrets {
-        let cause = format!(
-            "the API server lists {namespaces} namespaces, and {secrets} of the {} stored Secrets",
-            rebuilt.secrets
-        );
-        return Err(AgentError::new(codes::DRILL_FAILED, CONTEXT, cause, ""));
-    }
+    let encryption = contents.encryption()?;
+    let (namespaces, secrets) = read_back(agent, data, &spec, &encryption, None, detail).await?;
     Ok(format!(
         "restored revision {} of {} from target {}, and read {} and {}",
         origin.revision,
@@ -176,6 +149,49 @@ async fn restore(
         khactl_errors::counted(namespaces, "namespace", "namespaces"),
         khactl_errors::counted(secrets, "Secret", "Secrets")
     ))
+}
+
+/// Serves `data` with the binaries of `spec`, and counts the namespaces and Secrets. `emulation` is an argument for the API server.
+async fn read_back(
+    agent: &Agent,
+    data: Data,
+    spec: &ValidSpec,
+    encryption: &[u8],
+    emulation: Option<String>,
+    detail: &ProgressText,
+) -> Result<(usize, usize), AgentError> {
+    let size = data.size();
+    require_memory(available_memory(), size)?;
+    data.require_space(&data.work.path(""))?;
+    let tools = EtcdTools::of(spec, &agent.digests, &data.work).await?;
+    let rebuilt = data
+        .rebuild(&tools, spec, ("drill", "http://127.0.0.1:2380"), detail)
+        .await?;
+    detail.send_replace("starting etcd and kube-apiserver on the restored data".to_owned());
+    let mut throwaway = control_plane::ControlPlane::prepare(
+        data.work,
+        tools,
+        size,
+        spec,
+        &agent.digests,
+        encryption,
+    )
+    .await?;
+    throwaway.arguments.extend(emulation);
+    let (namespaces, secrets) = throwaway.count().await?;
+    if namespaces == 0 || secrets != rebuilt.secrets {
+        let cause = format!(
+            "the API server lists {namespaces} namespaces, and {secrets} of the {} stored Secrets",
+            rebuilt.secrets
+        );
+        return Err(AgentError::new(codes::DRILL_FAILED, CONTEXT, cause, ""));
+    }
+    Ok((namespaces, secrets))
+}
+
+/// Whether the error is about this host's memory or disk space, and not about the data or the binaries.
+pub(crate) fn lacks_resources(error: &AgentError) -> bool {
+    [codes::DRILL_SKIPPED, codes::INSUFFICIENT_DISK_SPACE].contains(&error.code.as_str())
 }
 
 fn available_memory() -> Option<u64> {

@@ -5,6 +5,7 @@ mod checks;
 mod etcd;
 mod nodes;
 mod pools;
+mod rehearsal;
 
 use khactl_backup::FullKind;
 use khactl_errors::codes;
@@ -90,6 +91,7 @@ pub(crate) async fn apply(
                 resume(upgrade)
             } else {
                 Box::pin(etcd::prepare(agent, member, &spec, &plan, &progress)).await?;
+                Box::pin(rehearsal::run(agent, member, &spec, &plan, &progress)).await?;
                 Box::pin(back_up(member, &spec, &progress)).await?;
                 nodes::record(&member.cluster, actor, request, &plan.to).await?;
                 UpgradeCommand::Begin {

@@ -1,15 +1,18 @@
 //! `khactl upgrade`.
 
+mod download;
+
 use std::fmt::Write;
 use std::io::{self, IsTerminal};
 use std::path::Path;
+use std::time::Duration;
 
 use khactl_errors::codes;
 use khactl_model::status::UpgradeStatus;
 use khactl_model::upgrade_plan::UpgradePlan;
 use khactl_proto::v1::{FinalizeUpgradeRequest, RollBackUpgradeRequest, UpgradeRequest};
 
-use crate::cli::{Format, UpgradeCommand, UpgradeTarget};
+use crate::cli::{Format, UpgradeArgs, UpgradeCommand, UpgradeTarget};
 use crate::commands::confirmation::confirm;
 use crate::commands::{features, operation, status};
 use crate::connection::Agent;
@@ -18,6 +21,8 @@ use crate::output::{Output, line, table};
 use crate::refusal::failure;
 
 const CONTEXT: &str = "upgrade the cluster";
+/// How often `--finalize` looks whether the hosts are ready, once a second.
+const READY_POLLS: u32 = 60;
 
 pub(super) async fn run(
     agent: &Agent,
@@ -29,37 +34,17 @@ pub(super) async fn run(
             features::run(agent, *dry_run, *yes, output).await
         }
         UpgradeCommand::Plan(target) => {
-            let plan = plan(agent, target).await?;
+            let plan = plan(agent, request(agent, target, output).await?).await?;
             output.show(&plan, || page(&plan))?;
             refuse_blocked(&plan)
         }
-        UpgradeCommand::Apply { target, args } => {
-            let bundle = request(target).bundle;
-            let resumes =
-                |upgrade: UpgradeStatus| Path::new(&upgrade.to.bundle) == Path::new(&bundle);
-            if !args.yes && !status::read(agent).await?.upgrade.is_some_and(resumes) {
-                let plan = plan(agent, target).await?;
-                if output.format == Format::Table && io::stdin().is_terminal() {
-                    line(&page(&plan))?;
-                }
-                refuse_blocked(&plan)?;
-                if !plan.steps.is_empty() {
-                    confirm(
-                        CONTEXT,
-                        "Every component restarts, one host at a time",
-                        "upgrade",
-                    )?;
-                }
-            }
-            let mut client = agent.upgrades().await?;
-            operation::follow(
-                "upgrade",
-                agent,
-                client.apply(request(target)),
-                args.timeout,
-                output,
-            )
-            .await
+        UpgradeCommand::Apply {
+            target,
+            finalize,
+            args,
+        } => {
+            let request = request(agent, target, output).await?;
+            Box::pin(apply(agent, request, *finalize, args, output)).await
         }
         UpgradeCommand::Rollback(args) => {
             if !args.yes {
@@ -90,30 +75,103 @@ pub(super) async fn run(
                     "finalize",
                 )?;
             }
-            let mut client = agent.upgrades().await?;
-            operation::follow(
-                "finalize",
-                agent,
-                client.finalize(FinalizeUpgradeRequest {
-                    allow_removed_apis: Some(*allow_removed_apis),
-                }),
-                args.timeout,
-                output,
-            )
-            .await
+            end_emulation(agent, *allow_removed_apis, args, output).await
         }
     }
 }
 
-fn request(target: &UpgradeTarget) -> UpgradeRequest {
+async fn apply(
+    agent: &Agent,
+    request: UpgradeRequest,
+    finalize: bool,
+    args: &UpgradeArgs,
+    output: Output,
+) -> Result<(), Failure> {
+    if !args.yes {
+        ask(agent, &request, finalize, output).await?;
+    }
+    let allow_removed_apis = request.allow_removed_apis;
+    let mut client = agent.upgrades().await?;
+    let answer = client.apply(request);
+    operation::follow("upgrade", agent, answer, args.timeout, output).await?;
+    if !finalize {
+        return Ok(());
+    }
+    // The host that restarted last may not have reported yet. If it stays unready, the agent refuses and names it.
+    for _ in 0..READY_POLLS {
+        let status = status::read(agent).await?;
+        if status.upgrade.is_none() {
+            return Ok(());
+        }
+        if status.hosts.iter().all(|host| host.state == "ready") {
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    end_emulation(agent, allow_removed_apis, args, output).await
+}
+
+/// Asks for confirmation, unless the command changes nothing or only follows the upgrade in progress.
+async fn ask(
+    agent: &Agent,
+    request: &UpgradeRequest,
+    finalize: bool,
+    output: Output,
+) -> Result<(), Failure> {
+    let resumes =
+        |upgrade: UpgradeStatus| Path::new(&upgrade.to.bundle) == Path::new(&request.bundle);
+    let changes = if status::read(agent).await?.upgrade.is_some_and(resumes) {
+        finalize
+    } else {
+        let plan = plan(agent, request.clone()).await?;
+        if output.format == Format::Table && io::stdin().is_terminal() {
+            line(&page(&plan))?;
+        }
+        refuse_blocked(&plan)?;
+        !plan.steps.is_empty()
+    };
+    if changes {
+        let effect = if finalize {
+            "Every component restarts, one host at a time, and undoing a minor upgrade then requires a restore"
+        } else {
+            "Every component restarts, one host at a time"
+        };
+        confirm(CONTEXT, effect, "upgrade")?;
+    }
+    Ok(())
+}
+
+async fn end_emulation(
+    agent: &Agent,
+    allow_removed_apis: bool,
+    args: &UpgradeArgs,
+    output: Output,
+) -> Result<(), Failure> {
+    let mut client = agent.upgrades().await?;
+    let answer = client.finalize(FinalizeUpgradeRequest {
+        allow_removed_apis: Some(allow_removed_apis),
+    });
+    operation::follow("finalize", agent, answer, args.timeout, output).await
+}
+
+/// Downloads the bundles first, unless the target is a directory.
+async fn request(
+    agent: &Agent,
+    target: &UpgradeTarget,
+    output: Output,
+) -> Result<UpgradeRequest, Failure> {
+    let bundle = match &target.bundle {
+        Some(directory) => directory.clone(),
+        None => Box::pin(download::bundles(agent, target, output)).await?,
+    };
     let absolute = |path: &Path| {
         std::path::absolute(path)
             .unwrap_or_else(|_| path.to_owned())
             .display()
             .to_string()
     };
-    UpgradeRequest {
-        bundle: absolute(&target.bundle),
+    Ok(UpgradeRequest {
+        bundle: absolute(&bundle),
         node_bundle: target
             .node_bundle
             .as_deref()
@@ -126,11 +184,12 @@ fn request(target: &UpgradeTarget) -> UpgradeRequest {
             .collect(),
         no_emulation: target.no_emulation,
         allow_removed_apis: target.allow_removed_apis,
-    }
+        skip_rehearsal: target.skip_rehearsal,
+    })
 }
 
-async fn plan(agent: &Agent, target: &UpgradeTarget) -> Result<UpgradePlan, Failure> {
-    let answer = agent.upgrades().await?.plan(request(target)).await;
+async fn plan(agent: &Agent, request: UpgradeRequest) -> Result<UpgradePlan, Failure> {
+    let answer = agent.upgrades().await?.plan(request).await;
     let json = answer
         .map_err(|status| failure(agent, CONTEXT, &status))?
         .into_inner()

@@ -2,6 +2,7 @@
 
 pub mod etcd_log;
 pub mod patches;
+pub mod rehearsal;
 pub mod replacement;
 mod status;
 
@@ -155,6 +156,10 @@ fn steps(plan: &UpgradePlan, has_targets: bool, minor: bool, etcd_minor: bool) -
         ("kube-apiserver", kubernetes.clone(), still),
         ("controllers", kubernetes, still),
     ];
+    if minor || etcd_minor {
+        let text = "the new etcd and API server run in isolation on a fresh snapshot";
+        steps.insert(0, (rehearsal::STEP, text.to_owned(), true));
+    }
     if etcd_minor {
         let text = format!(
             "every member takes a Raft snapshot, and etcd {} is tried on a copy of this host's data",

@@ -45,7 +45,7 @@ pub(super) struct ControlPlane {
     size: u64,
     apiserver: PathBuf,
     user: Owner,
-    arguments: Vec<String>,
+    pub(super) arguments: Vec<String>,
     kubeconfig: Zeroizing<String>,
 }
 

@@ -97,12 +97,19 @@ pub(crate) async fn plan(
         plan.warnings
             .extend(upgrade::patches::warnings(&plan.to, &spec));
     }
-    Box::pin(super::nodes::extend(
-        &member.cluster.state(),
-        request,
+    let state = member.cluster.state();
+    let node_bundle = Box::pin(super::nodes::extend(&state, request, &mut plan)).await?;
+    if request.skip_rehearsal {
+        plan.steps
+            .retain(|step| step.name != upgrade::rehearsal::STEP);
+    }
+    Box::pin(super::rehearsal::check_arguments(
+        agent,
+        member,
+        node_bundle.as_deref(),
         &mut plan,
     ))
-    .await?;
+    .await;
     Ok(plan)
 }
 

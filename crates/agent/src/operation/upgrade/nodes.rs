@@ -121,19 +121,20 @@ pub(super) async fn warn_of_patches(directory: &str, plan: &mut UpgradePlan) {
     }
 }
 
-/// Adds the nodes' step to a plan, or says why there is none.
+/// Adds the nodes' step to a plan, or says why there is none. Returns the chosen node bundle.
 pub(super) async fn extend(
     state: &ClusterState,
     request: &v1::UpgradeRequest,
     plan: &mut UpgradePlan,
-) -> Result<(), AgentError> {
+) -> Result<Option<String>, AgentError> {
     let requested = &request.node_bundle;
     let Some(present) = present(state) else {
         plan.blockers.extend(
             (!requested.is_empty())
                 .then(|| "`--node-bundle` needs a cluster with spec.nodes".to_owned()),
         );
-        return pools::extend(state, request, plan).await;
+        pools::extend(state, request, plan).await?;
+        return Ok(None);
     };
     let scope = if bundle_fields(state).len() > 1 {
         " that uses spec.nodes.bundle"
@@ -142,7 +143,7 @@ pub(super) async fn extend(
     };
     let chosen = choose(state, request, &plan.to).await?;
     warn_of_patches(chosen.as_ref().unwrap_or(&present), plan).await;
-    match chosen {
+    match chosen.clone() {
         Some(directory) if directory == present => {}
         Some(directory) if plan.from.bundle == plan.to.bundle => {
             let list = if requested.is_empty() { &mut plan.warnings } else { &mut plan.blockers };
@@ -161,7 +162,8 @@ pub(super) async fn extend(
             plan.to.kubernetes
         )),
     }
-    pools::extend(state, request, plan).await
+    pools::extend(state, request, plan).await?;
+    Ok(chosen)
 }
 
 /// Records the node bundles of the upgrade, which the other members then fetch.
