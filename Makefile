@@ -33,7 +33,7 @@ PER_RELEASE := test(/^(cluster|supervision|config)::/)
 ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
 SHELLCHECKED := .ci/run scripts/arm64 scripts/node-binaries scripts/rocksdb scripts/stage scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
-  packaging/fence-agent scripts/bmc tests/bmc/recipe.sh \
+  packaging/fence-agent scripts/bmc tests/bmc/recipe.sh tests/storage/prepare.sh \
   tests/tests/e2e/firewalld.sh tests/tests/e2e/nodes/registries.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
   scripts/conformance scripts/debian-packages scripts/machine-* tests/conformance/*.sh scripts/vagrant scripts/vagrant-docker vagrant/docker/boot vagrant/docker/install-packages
@@ -101,7 +101,7 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@$(ENV); cargo clippy --locked --workspace --test '*' -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
-	@scripts/python-lint scripts/bench-backup.py crates/lab/src/impair/delay.py tests/bmc/simulator.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,fencing join node node_settings routed) tests/conformance/*.py
+	@scripts/python-lint scripts/bench-backup.py crates/lab/src/impair/delay.py tests/bmc/simulator.py tests/storage/driver.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,fencing join node node_settings routed) tests/conformance/*.py
 	@python3 -B tests/conformance/report_test.py --quiet
 	@scripts/vocabulary
 	@scripts/browser lint
@@ -150,6 +150,7 @@ test-long: setup rocksdb kube ## the tests of `make test` and `make test-e2e` wi
 	@scripts/browser setup
 	@scripts/oidc setup
 	@scripts/bmc setup
+	@scripts/setup storage
 	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test '$(IN_GROUP) and not ($(ROLLOUT) or $(UPGRADE))'
 
 test-bench: setup rocksdb ## unit tests of the benchmarks, which `make test` does not compile
@@ -176,6 +177,7 @@ soak: build kube ## long-running tests: a thousand crashes, a kill at every step
 	@scripts/browser setup
 	@scripts/oidc setup
 	@scripts/bmc setup
+	@scripts/setup storage
 	@KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 NEXTEST_PROFILE=soak scripts/test '$(PRIVILEGED) or test(/^simulation::/)'
 
 chaos: setup build kube ## random faults and commands under a writer and the VIP oracle (KHACTL_CHAOS_MINUTES, KHACTL_SEED; as root)

@@ -56,6 +56,7 @@ mod watch;
 mod writer;
 
 pub use api::{Answer, Api, Credentials, credentials};
+pub use availability::pod_clients::get_page;
 pub use availability::{Availability, MayFail};
 pub use backups::{Share, encryption_configuration, fetched, now_ms};
 pub use binaries::{binaries_dir, bundle as built_bundle, bundle_of, bundle_versions};

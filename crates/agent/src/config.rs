@@ -117,7 +117,9 @@ impl Config {
 }
 
 fn read(path: &Path) -> Result<File, ConfigError> {
-    let text = match std::fs::read_to_string(path) {
+    let decoded = std::fs::read(path)
+        .and_then(|bytes| khactl_model::text::decode(&bytes).map_err(std::io::Error::other));
+    let text = match decoded {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(File::default()),
         Err(source) => {

@@ -172,12 +172,13 @@ fn read(file: NodeFile<'_>) -> io::Result<Secret> {
     if !std::fs::metadata(file.path)?.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let mut limited = std::fs::File::open(file.path)?.take(BYTES_MAX as u64 + 1);
-    limited.read_to_string(&mut text)?;
-    if text.len() > BYTES_MAX {
+    limited.read_to_end(&mut bytes)?;
+    if bytes.len() > BYTES_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
+    let mut text = khactl_model::text::decode(&bytes).map_err(io::Error::other)?;
     if file.kind == NodeFileKind::Password {
         text.truncate(text.trim_end_matches(['\r', '\n']).len());
     }

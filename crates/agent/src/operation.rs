@@ -99,16 +99,16 @@ async fn own_operation(
 ///
 /// # Errors
 /// The leader rejects the request, or there is no leader.
-async fn on_leader<M: Clone, H, T>(
+async fn on_leader<M: Clone, R, H, T>(
     cluster: &Cluster,
     context: &str,
     local: impl Fn() -> H,
     message: &M,
     remote: impl Fn(PeerClient<Channel>, tonic::Request<M>) -> T,
-) -> Result<u64, AgentError>
+) -> Result<R, AgentError>
 where
-    H: Future<Output = Result<u64, AgentError>>,
-    T: Future<Output = Result<u64, tonic::Status>>,
+    H: Future<Output = Result<R, AgentError>>,
+    T: Future<Output = Result<R, tonic::Status>>,
 {
     let deadline = khactl_sys::clock::boottime() + LEADER_TIMEOUT;
     loop {

@@ -284,6 +284,7 @@ fn fetch(
 
 /// The SHA-256 of `file` in a list of `DIGEST  NAME` lines, or a text that is a digest alone.
 fn sum_in(list: &str, file: &str, location: &str) -> Result<String, BundleError> {
+    let list = list.trim_start_matches('\u{feff}');
     let alone = Some(list.trim()).filter(|text| !text.contains(char::is_whitespace));
     let named = || {
         list.lines().find_map(|line| {

@@ -50,6 +50,7 @@ impl Manifest {
     /// # Errors
     /// What is wrong, with the field.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
+        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         let manifest: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         for (name, entry) in &manifest.programs {
             let inside = entry

@@ -17,7 +17,9 @@ mod addons;
 mod agent;
 mod automation_pause;
 mod changes;
+mod check_failover;
 mod client;
+mod cluster_check;
 mod fencing;
 mod lost_nodes;
 mod maintenance;
@@ -34,13 +36,16 @@ mod preflight;
 mod registries;
 mod spec;
 mod status;
+mod upgrade_preparation;
 mod vip_services;
 
 pub use addons::*;
 pub use agent::*;
 pub use automation_pause::*;
 pub use changes::*;
+pub use check_failover::*;
 pub use client::*;
+pub use cluster_check::*;
 pub use fencing::*;
 pub use lost_nodes::*;
 pub use maintenance::*;
@@ -57,6 +62,7 @@ pub use preflight::*;
 pub use registries::*;
 pub use spec::*;
 pub use status::*;
+pub use upgrade_preparation::*;
 pub use vip_services::*;
 
 /// One code. Its texts are Markdown, with links relative to `docs/`.
@@ -88,6 +94,7 @@ pub fn sections() -> impl Iterator<Item = &'static Section> {
         agent::SECTIONS,
         status::SECTIONS,
         automation_pause::SECTIONS,
+        check_failover::SECTIONS,
         node_status::SECTIONS,
         lost_nodes::SECTIONS,
         fencing::SECTIONS,
@@ -101,6 +108,8 @@ pub fn sections() -> impl Iterator<Item = &'static Section> {
         registries::SECTIONS,
         node_integrations::SECTIONS,
         addons::SECTIONS,
+        upgrade_preparation::SECTIONS,
+        cluster_check::SECTIONS,
     ]
     .into_iter()
     .flatten()

@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+pub use crate::commands::check::CheckArgs;
 pub use backup::{
     BackupCommand, BackupCreateArgs, BackupDrillArgs, BackupListArgs, BackupReadArgs,
     BackupRestoreArgs, CredentialsCommand, S3Args,
@@ -167,6 +168,8 @@ pub enum Command {
     Manifests(ManifestsCommand),
     /// Show the cluster's status, its problems and how to fix them
     Status(StatusArgs),
+    /// Try the API, Pods, the network, Services and DNS; or measure a failover
+    Check(CheckArgs),
     /// Show the members' links, disks, CPUs and gateways, and the pod network
     Network,
     /// Show and manage the nodes that khactl runs

@@ -701,7 +701,7 @@ fn version_and_config_init_need_no_agent() {
     for part in [
         r#"name: "kubernetes""#,
         r#"addresses: ["10.77.0.100", "fd00::100/64"]"#,
-        r#"/store/v1.34.13""#,
+        r#"/store/v1.36.7""#,
     ] {
         assert!(spec.contains(part), "{spec}");
     }
@@ -717,7 +717,7 @@ fn init_with_a_vip_uses_the_bundles_version_and_prints_next_steps() {
     for (format, advised) in [("table", true), ("json", false)] {
         let shown = fixture.khactl(&format!("init --vip 10.77.0.100 --bundle . -o {format}"));
         assert!(shown.ends_with("exit 0"), "{shown}");
-        for advice in ["--print-join-command", "backup keygen"] {
+        for advice in ["--print-join-command", "khactl check", "backup keygen"] {
             assert_eq!(shown.contains(advice), advised, "{shown}");
         }
     }
@@ -782,7 +782,7 @@ fn init_explains_how_to_resume_if_the_agent_stops() {
 fn spec_that_cannot_be_read_is_named() {
     let fixture = Fixture::new();
     insta::assert_snapshot!(fixture.khactl("init -f gone.yaml"));
-    std::fs::write(fixture.path("binary.yaml"), b"\xff\xfe").unwrap();
+    std::fs::write(fixture.path("binary.yaml"), b"\xff\xd8").unwrap();
     insta::assert_snapshot!(fixture.khactl("preflight -f binary.yaml"));
 }
 

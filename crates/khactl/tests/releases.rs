@@ -50,7 +50,7 @@ fn a_minor_version_is_resolved_and_its_images_are_listed() {
     let images = || khactl(dir, "bundle images -f spec");
     assert_eq!(
         images().unwrap(),
-        "registry.k8s.io/coredns/coredns:v1.14.7\nregistry.k8s.io/kube-proxy:v1.36.10\nregistry.k8s.io/metrics-server/metrics-server:v0.8.1\nregistry.k8s.io/pause:3.10.2\n"
+        "registry.k8s.io/coredns/coredns:v1.14.7\nregistry.k8s.io/kube-proxy:v1.36.10\nregistry.k8s.io/metrics-server/metrics-server:v0.9.0\nregistry.k8s.io/e2e-test-images/busybox:1.36.1-1\nregistry.k8s.io/pause:3.10.2\n"
     );
     write_manifest(&dir.join("store/nodes-v1.36.10"), "v1.35.0");
     assert!(images().unwrap().ends_with("/pause:3.10.1\n"));
@@ -67,8 +67,10 @@ fn a_site_that_was_prepared_for_the_former_defaults_keeps_them() {
     let current = khactl::cli::DEFAULT_KUBERNETES;
     for (directory, version) in [
         ("source", "v1.34.3"),
+        ("source", "v1.34.13"),
         ("source", current),
         ("store/old", "v1.34.3"),
+        ("store/later", "v1.34.13"),
         ("store/new", current),
     ] {
         write_manifest(&dir.join(directory), version);

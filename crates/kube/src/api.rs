@@ -13,7 +13,7 @@ use serde_json::Value;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the API server waits for a webhook, so that its error arrives and names the webhook.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(35);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(35);
 const PAGE_ITEMS: usize = 100;
 const JSON: &str = "application/json";
 const METADATA: &str =
@@ -323,7 +323,7 @@ fn yaml_safe_json(object: &Value) -> String {
     safe
 }
 
-fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ApiError> {
+pub(crate) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ApiError> {
     serde_json::from_str(text).map_err(|error| {
         ApiError::Unreachable(format!(
             "the answer is not the expected JSON at column {}",
@@ -353,7 +353,7 @@ pub(crate) fn escape(text: &str) -> String {
 }
 
 /// Returns the innermost cause, because the outer layers only name libraries.
-fn root_cause(error: &dyn std::error::Error) -> String {
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let innermost = std::iter::successors(Some(error), |error| error.source()).last();
     innermost.unwrap_or(error).to_string()
 }

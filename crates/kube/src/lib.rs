@@ -8,6 +8,7 @@
 
 mod api;
 pub mod builtin;
+pub mod check;
 pub mod drain;
 pub mod endpoints;
 pub mod fencing;
@@ -25,6 +26,7 @@ pub mod removed_nodes;
 pub mod rotation;
 pub mod serving;
 pub mod token;
+pub mod volumes;
 
 #[cfg(test)]
 mod fake;

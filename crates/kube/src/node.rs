@@ -129,6 +129,11 @@ impl Node {
         &self.spec.taints
     }
 
+    pub(crate) fn has_condition(&self, kind: &str) -> bool {
+        let mut conditions = self.status.conditions.iter();
+        conditions.any(|found| found.r#type == kind && found.status == "True")
+    }
+
     pub(crate) fn ready_condition(&self) -> Option<&Condition> {
         let mut conditions = self.status.conditions.iter();
         conditions.find(|condition| condition.r#type == "Ready")

@@ -20,6 +20,7 @@ pub mod restart;
 pub mod spec;
 pub mod state;
 pub mod status;
+pub mod text;
 pub mod upgrade_plan;
 
 /// The port of the agents' API (TCP) and of the lease protocol (UDP).

@@ -19,7 +19,7 @@ pub use sync::{
     StatefulPods, Trust, overlay_address, overlay_range,
 };
 
-/// The UDP port of the built-in network.
+/// The default UDP port of the built-in network.
 pub const VXLAN_PORT: u16 = 8472;
 /// The annotation of a Node whose host must not start its kubelet without the leader's consent.
 pub const FENCE_MARK: &str = "khactl.io/fenced";

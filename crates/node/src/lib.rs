@@ -32,6 +32,7 @@ mod render;
 mod reset;
 mod runtime;
 mod saved_images;
+mod selinux;
 mod service;
 mod settings;
 mod standard_socket;

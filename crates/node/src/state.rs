@@ -214,6 +214,7 @@ fn idle_report() -> NodeReport {
         boot_id: khactl_sys::boot::id().unwrap_or_default(),
         can_reboot: khactl_host::reboot::is_possible(),
         applies_pulls: true,
+        applies_vxlan_port: true,
         stateful_pods: Some(khactl_model::nodes::StatefulPods::default()),
         imported_id: Some(String::new()),
         ..NodeReport::default()

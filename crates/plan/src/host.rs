@@ -18,3 +18,18 @@ pub(crate) mod probing;
 pub(crate) mod process;
 pub(crate) mod registry;
 mod scheduler;
+
+use khactl_model::component::ComponentName;
+
+/// The arguments of each component that runs from the bundle.
+pub(crate) fn arguments(cx: &cx::Cx<'_>) -> [(ComponentName, Vec<String>); 4] {
+    [
+        (ComponentName::Etcd, etcd::args::render(cx)),
+        (ComponentName::KubeApiserver, apiserver::args::render(cx)),
+        (
+            ComponentName::KubeControllerManager,
+            controller_manager::args::render(cx),
+        ),
+        (ComponentName::KubeScheduler, scheduler::args::render(cx)),
+    ]
+}

@@ -7,6 +7,7 @@
 mod bootstrap;
 pub mod conflicts;
 mod defrag;
+pub mod evicted;
 pub mod fencing;
 mod health;
 mod join;
@@ -45,7 +46,7 @@ pub use join::{BUNDLE, VANISHED_MS};
 pub use node_images::lacking_images;
 pub use node_rollout::retry_node_rollout;
 pub use node_turns::awaits_first_report;
-pub use reboot::{RebootSelection, begin_reboot, confirm_reboot, reboot_targets};
+pub use reboot::{RebootSelection, begin_reboot, confirm_reboot, planned_reboots, reboot_targets};
 pub use repair::{RepairRefusal, begin_repair, is_evicted};
 pub use restart::{begin_restart, check_restart};
 pub use restore::BYTES;

@@ -23,8 +23,9 @@ const LITERAL_BYTES_MIN: usize = 6;
 /// A part of a value, such as the password in a URL, may be quoted alone.
 const PART_BYTES_MIN: usize = 10;
 /// The fields of a spec below which every value is a secret.
-const SECRET_FIELDS: [&str; 6] = [
+const SECRET_FIELDS: [&str; 7] = [
     "checkCommand",
+    "powerOnCommand",
     "extraArgs",
     "extraEnv",
     "command",

@@ -87,7 +87,8 @@ fn repeat(node: &LabHost, request: Request, address: Ipv4Addr, recorder: &Record
     }
 }
 
-pub(crate) fn get_page(address: Ipv4Addr) -> Result<()> {
+/// Requests the front page once, on a new connection.
+pub fn get_page(address: Ipv4Addr) -> Result<()> {
     let mut stream = TcpStream::connect_timeout(&(address, 80).into(), TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;

@@ -4,6 +4,7 @@ mod backup;
 mod bad_input;
 mod bundle;
 mod calm;
+mod check_failover;
 mod clients;
 mod cluster;
 mod company_ca;

@@ -68,7 +68,7 @@ argument_specs:
         type: str
         default: ""
         description:
-          - The etcd version, such as v3.5.36, for a bundle that one host creates from upstream releases. Only that host needs access to the Internet or
+          - The etcd version, such as v3.6.17, for a bundle that one host creates from upstream releases. Only that host needs access to the Internet or
             a mirror. Ignored if khactl_bundle_source is set.
       khactl_bundle_mirror:
         type: str

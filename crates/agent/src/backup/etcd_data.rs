@@ -209,7 +209,7 @@ fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Res
     sync(root)
 }
 
-async fn save_snapshot(
+pub(super) async fn save_snapshot(
     mut snapshot: Snapshot,
     work: &WorkDir,
     user: Owner,

@@ -1,10 +1,11 @@
 //! `khactl reboot`: the leader validates and begins it, this host follows it, and each member reboots itself in its turn.
 
 use khactl_errors::codes;
-use khactl_model::command::OperationKind;
+use khactl_model::command::{Command, OperationKind};
+use khactl_model::state::ClusterState;
 use khactl_plan::operation::{
     RebootSelection, RestartVerdict, awaits_first_report, begin_reboot, confirm_reboot,
-    reboot_targets,
+    planned_reboots, reboot_targets,
 };
 use khactl_plan::spec::features::Requirement;
 use khactl_proto::v1;
@@ -37,14 +38,7 @@ pub(crate) async fn run(
 ) -> Result<(), AgentError> {
     let (progress, cluster) = (Progress::new(sender), &member.cluster);
     let own = cluster.record.host_name.as_str();
-    caught_up(cluster, CONTEXT, LEADER_TIMEOUT).await?;
-    // Also checked here, because an older leader does not implement the call.
-    features::require(
-        cluster,
-        CONTEXT,
-        Some(Requirement::new(2, "the operation `reboot`")),
-    )
-    .await?;
+    require_level(member).await?;
     let message = v1::BeginRebootRequest {
         reboot: Some(request.clone()),
         actor: actor.to_owned(),
@@ -66,29 +60,13 @@ pub(crate) async fn run(
         progress.done("no host needs a reboot").await;
         return Ok(());
     };
-    let targets: BTreeSet<&str> = reboot_targets(record).collect();
-    if request.all && !request.if_required {
-        let known: BTreeSet<&str> = state
-            .hosts
-            .keys()
-            .chain(state.nodes.records.keys())
-            .map(String::as_str)
-            .collect();
-        let skipped = known
-            .difference(&targets)
-            .copied()
-            .collect::<Vec<_>>()
-            .join(", ");
-        if !skipped.is_empty() {
-            progress
-                .warn(
-                    "check",
-                    &format!("skipped, because silent or in maintenance: {skipped}"),
-                )
-                .await;
-        }
+    let begun = describe(&state, request, id, reboot_targets(record));
+    if !begun.skipped.is_empty() {
+        let skipped = begun.skipped.join(", ");
+        let text = format!("skipped, because silent or in maintenance: {skipped}");
+        progress.warn("check", &text).await;
     }
-    if targets.contains(own) {
+    if begun.hosts.iter().any(|host| host == own) {
         let text = format!(
             "the reboot of {own} ends this command, but not the operation; `khactl operation show {id}` shows its result"
         );
@@ -101,6 +79,58 @@ pub(crate) async fn run(
     Ok(())
 }
 
+/// Asks the leader what [`run`] would do.
+pub(crate) async fn plan(
+    member: &Member,
+    request: &v1::RebootRequest,
+) -> Result<v1::RebootPlan, AgentError> {
+    require_level(member).await?;
+    let own = member.cluster.record.host_name.as_str();
+    let answer = on_leader(
+        &member.cluster,
+        CONTEXT,
+        move || async move { Ok(check(member, own, request).await?.0) },
+        request,
+        |mut leader, call| async move { Ok(leader.plan_reboot(call).await?.into_inner()) },
+    )
+    .await;
+    match answer {
+        Err(error) if error.kind == tonic::Code::Unimplemented => Err(AgentError::new(
+            codes::CLIENT_VERSION_MISMATCH,
+            CONTEXT,
+            "the leader's khad is too old for a dry run",
+            "upgrade khad on the leader; nothing was rebooted",
+        )),
+        other => other,
+    }
+}
+
+/// Checked before the leader is asked, because an older leader does not implement the calls.
+async fn require_level(member: &Member) -> Result<(), AgentError> {
+    caught_up(&member.cluster, CONTEXT, LEADER_TIMEOUT).await?;
+    let needed = Requirement::new(2, "the operation `reboot`");
+    features::require(&member.cluster, CONTEXT, Some(needed)).await
+}
+
+fn describe<'a>(
+    state: &ClusterState,
+    request: &v1::RebootRequest,
+    operation: u64,
+    targets: impl Iterator<Item = &'a str>,
+) -> v1::RebootPlan {
+    let hosts: Vec<String> = targets.map(str::to_owned).collect();
+    let known = state.hosts.keys().chain(state.nodes.records.keys());
+    let skipped: BTreeSet<String> = known
+        .filter(|name| request.all && !request.if_required && !hosts.contains(name))
+        .cloned()
+        .collect();
+    v1::RebootPlan {
+        hosts,
+        skipped: Vec::from_iter(skipped),
+        operation,
+    }
+}
+
 /// Validates a reboot and begins it, on the leader. Returns 0 if no host needs one.
 pub(crate) async fn begin(
     member: &Member,
@@ -108,6 +138,20 @@ pub(crate) async fn begin(
     follower: &str,
     request: &v1::RebootRequest,
 ) -> Result<u64, AgentError> {
+    let (plan, command) = check(member, follower, request).await?;
+    let Some(command) = command else {
+        return Ok(plan.operation);
+    };
+    let proposed = member.cluster.propose_here(actor, command).await;
+    proposed.map_err(|error| error.with_context(CONTEXT))
+}
+
+/// Validates a reboot, on the leader. There is no command to begin it if it is running already, or if no host needs it.
+pub(crate) async fn check(
+    member: &Member,
+    follower: &str,
+    request: &v1::RebootRequest,
+) -> Result<(v1::RebootPlan, Option<Command>), AgentError> {
     if request.all != request.hosts.is_empty() {
         let cause = "the request must select either named hosts or all hosts";
         return Err(AgentError::new(
@@ -146,7 +190,7 @@ pub(crate) async fn begin(
     };
     if let Some((id, running)) = state.running(OperationKind::Reboot) {
         if selection.has_begun(running) {
-            return Ok(id);
+            return Ok((describe(&state, request, id, reboot_targets(running)), None));
         }
         return Err(AgentError::new(
             codes::OPERATION_ALREADY_RUNNING,
@@ -156,12 +200,11 @@ pub(crate) async fn begin(
         ));
     }
     match with_cluster_cx(member, CONTEXT, |cx| begin_reboot(cx, &selection))? {
-        Ok(Some(command)) => member
-            .cluster
-            .propose_here(actor, command)
-            .await
-            .map_err(|error| error.with_context(CONTEXT)),
-        Ok(None) | Err(RestartVerdict::Safe) => Ok(0),
+        Ok(command) => {
+            let plan = describe(&state, request, 0, command.iter().flat_map(planned_reboots));
+            Ok((plan, command))
+        }
+        Err(RestartVerdict::Safe) => Ok((v1::RebootPlan::default(), None)),
         Err(RestartVerdict::Unsafe(cause)) => Err(refused(cause)),
         Err(RestartVerdict::Interrupts(cause)) => Err(AgentError::new(
             codes::INTERRUPTION_NOT_CONFIRMED,

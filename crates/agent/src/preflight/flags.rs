@@ -123,15 +123,21 @@ fn components(spec: &ValidSpec) -> [(ComponentName, &'static str, &ExtraArgs); 4
     ]
 }
 
-/// Runs the binary as `nobody`. Passes if that user does not exist, so a bad argument then fails only when it is applied.
 async fn try_arguments(binary: &Path, arguments: Vec<(&String, &String)>) -> Result<(), String> {
+    let line: Vec<_> = arguments
+        .into_iter()
+        .map(|(name, value)| format!("--{name}={value}"))
+        .collect();
+    try_command_line(binary, &line).await
+}
+
+/// Runs the binary as `nobody`. Passes if that user does not exist, so a bad argument then fails only when it is applied.
+pub(crate) async fn try_command_line(binary: &Path, arguments: &[String]) -> Result<(), String> {
     let Ok(Some(user)) = users::lookup(NOBODY).await else {
         return Ok(());
     };
     let mut command = vec![binary.to_string_lossy().into_owned()];
-    for (name, value) in arguments {
-        command.push(format!("--{name}={value}"));
-    }
+    command.extend_from_slice(arguments);
     command.push("--version".to_owned());
     match Probe::exec(command, Some(user.name)).run(TIMEOUT).await {
         Readiness::Ready => Ok(()),

@@ -3,6 +3,7 @@
 pub(crate) mod builtin;
 mod checks;
 pub(crate) mod drains;
+mod evicted;
 pub(crate) mod imported;
 mod issuers;
 mod sets;
@@ -51,6 +52,7 @@ async fn follow_leadership(member: &Member) {
             () = deposed => {}
             () = sets::run(member) => {}
             () = drains::run(member) => {}
+            () = Box::pin(evicted::run(member)) => {}
             () = builtin::run(member) => {}
             () = imported::run(member) => {}
             () = checks::approve_certificates(member) => {}

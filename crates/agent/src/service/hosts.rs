@@ -24,6 +24,15 @@ impl Hosts for AdminService {
         )
     }
 
+    async fn plan_reboot(
+        &self,
+        request: Request<v1::RebootRequest>,
+    ) -> Result<Response<v1::RebootPlan>, Status> {
+        let member = self.member(reboot::CONTEXT)?;
+        let plan = reboot::plan(&member, request.get_ref()).await?;
+        Ok(Response::new(plan))
+    }
+
     type SetMaintenanceStream = ProgressStream;
 
     async fn set_maintenance(

@@ -219,6 +219,16 @@ impl Peer for PeerService {
         Ok(Response::new(v1::RebootOperation { operation }))
     }
 
+    async fn plan_reboot(
+        &self,
+        request: Request<v1::RebootRequest>,
+    ) -> Result<Response<v1::RebootPlan>, Status> {
+        let caller = self.caller(&request)?;
+        let (plan, _) =
+            crate::operation::reboot::check(&self.member, &caller, request.get_ref()).await?;
+        Ok(Response::new(plan))
+    }
+
     async fn confirm_reboot(
         &self,
         request: Request<v1::ConfirmRebootRequest>,

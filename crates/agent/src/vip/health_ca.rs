@@ -48,13 +48,14 @@ pub(crate) fn read(path: &str) -> Result<String, String> {
     if std::fs::metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(format!("{path} is not a file"));
     }
-    let mut pem = String::new();
+    let mut content = Vec::new();
     std::fs::File::open(path)
-        .and_then(|file| file.take(BYTES_MAX + 1).read_to_string(&mut pem))
+        .and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut content))
         .map_err(|error| format!("{path}: {error}"))?;
-    if u64::try_from(pem.len()).is_ok_and(|bytes| bytes > BYTES_MAX) {
+    if u64::try_from(content.len()).is_ok_and(|bytes| bytes > BYTES_MAX) {
         return Err(format!("{path} is larger than {} KiB", BYTES_MAX >> 10));
     }
+    let pem = khactl_model::text::decode(&content).map_err(|error| format!("{path}: {error}"))?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match certificates {
         Ok(certificates) if !certificates.is_empty() => Ok(pem),

@@ -8,7 +8,7 @@ sections! {
             "Remove the route or its interface, which an earlier network plug-in may have left. For a new cluster, you can choose \
              another `network.podCidr`.";
         OVERLAY_PORT_TAKEN = "KHA4302",
-            "Port 8472/udp is in use, usually by another overlay network.",
+            "Port 8472/udp, or `nodes.vxlanPort`, is in use, usually by another overlay network.",
             "Find its user with `ip -d link show type vxlan` and `ss -ulpn`, and remove it.";
         OVERLAY_TOOL_MISSING = "KHA4303",
             "`nft` or `iptables` is not installed.",
@@ -25,7 +25,7 @@ sections! {
         OVERLAY_PORT_BLOCKED = "KHA4307",
             "Hosts answer each other's pings, but nothing passes the pod network between them. A firewall probably drops 8472/udp.",
             "Allow 8472/udp in both directions between all hosts, in their firewalls and in any security group. `khactl network` \
-             lists the paths.";
+             lists the paths. On VMware NSX, [use another port](reference/ports.md#the-pod-networks-port).";
         OVERLAY_HOST_UNREACHABLE = "KHA4308",
             "A host reports to the leader, but answers neither through the pod network nor a ping at its recorded address. That \
              address is wrong, or a firewall drops both.",
@@ -38,5 +38,8 @@ sections! {
         OVERLAY_PROBE_FAILED = "KHA4310",
             "khanode cannot probe the pod network, so a fault of it may go unnoticed.",
             "Run khanode as root, with the capability `CAP_NET_RAW` and access to packet sockets.";
+        OVERLAY_PORT_IGNORED = "KHA4311",
+            "A node's agent is too old for `spec.nodes.vxlanPort`, so its Pods cannot reach those of other nodes.",
+            "Upgrade the khactl package on the node, or remove the field.";
     }
 }

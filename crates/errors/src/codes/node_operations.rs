@@ -31,4 +31,16 @@ sections! {
             "An add-on keeps its previous image until the nodes have imported the images of their new bundle.",
             "Wait, or fix the node's problem. `khactl maintenance begin HOST` skips a node.";
     }
+    "KHA479x: volumes and the resources of nodes",
+    "" {
+        POD_AWAITS_VOLUME = "KHA4790",
+            "A Pod cannot start, because its volume is still attached to another node, or does not attach or mount.",
+            "`kubectl describe pod` shows the cause. Check the storage driver's Pods. If the other node is lost, [fence](recovering/node-fencing.md) it.";
+        POD_CLAIM_UNBOUND = "KHA4791",
+            "Advisory: a Pod has not started, and one of its PersistentVolumeClaims is missing or not bound.",
+            "`kubectl describe pod` shows the cause. Check the claim's StorageClass and its provisioner.";
+        NODE_UNDER_PRESSURE = "KHA4792",
+            "A node is out of disk space, memory or process IDs, so its kubelet evicts Pods and may refuse new ones.",
+            "Free or add that resource. By default, the kubelet reports the condition for five more minutes.";
+    }
 }

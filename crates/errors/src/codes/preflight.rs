@@ -192,7 +192,7 @@ sections! {
             "The bundle cannot be executed: its file system is mounted `noexec`, or `etcd --version` fails.",
             "Remount the file system with `exec`, move the bundle, or allow its binaries in the host's security policy.";
         ETCD_KNOWN_BUGS = "KHA1171",
-            "Warning: the bundle's etcd is older than 3.5.33, 3.6.14 or 3.7.1, and has [known bugs](getting-started/bundles.md#etcd-versions).",
+            "Warning: the bundle's etcd is older than 3.5.36, 3.6.17 or 3.7.4, and has [known bugs](getting-started/bundles.md#etcd-versions).",
             "Recreate the bundle with the newest etcd patch release.";
         ETCD_LACKS_WATCH_PROGRESS = "KHA1172",
             "Warning: the bundle's etcd is older than 3.4.31 or 3.5.13, so API servers cannot serve consistent reads from their \
@@ -203,7 +203,10 @@ sections! {
             "Create new clusters with `--kubernetes stable`, and [upgrade](operating/upgrades.md) existing ones.";
         KUBERNETES_UNTESTED = "KHA1174",
             "Info: khactl has not been tested with this Kubernetes minor version. It is a warning if khactl does not know the version.",
-            "Try the version on a test cluster first.";
+            "Test the running cluster with `khactl check`.";
+        FIREWALLD_CLOSED = "KHA1175",
+            "Warning: firewalld runs, and none of its permanent zones names the service `khactl` or port 9443. Joins will probably fail.",
+            "[Allow the packaged services](getting-started/platforms.md#firewalld), unless other rules admit the hosts.";
         GATE_UNAVAILABLE = "KHA1190",
             "Warning: the kernel gate for the VIP is unavailable, or only the weaker nftables gate is. Without a gate, a host with \
              a paused khavip answers until the address's 2 s lifetime expires.",

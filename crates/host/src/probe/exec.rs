@@ -96,7 +96,12 @@ fn error_message(output: &[u8]) -> String {
         Some((before, _)) if !before.trim().is_empty() => before,
         Some((_, after)) => after.trim_end().lines().last().unwrap_or_default(),
     };
-    super::reason(text.as_bytes())
+    // Notices about deprecated flags come first, and would leave no room for the error.
+    let lines: Vec<_> = text
+        .lines()
+        .filter(|line| !(line.starts_with("Flag --") && line.contains(" has been deprecated")))
+        .collect();
+    super::reason(lines.join("\n").as_bytes())
 }
 
 #[cfg(test)]
@@ -106,6 +111,12 @@ mod tests {
     use std::time::Duration;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
+
+    #[test]
+    fn a_deprecation_notice_does_not_hide_the_error() {
+        let output = b"Flag --a has been deprecated, use a file\nunknown flag: --b\n";
+        assert_eq!(super::error_message(output), "unknown flag: --b");
+    }
 
     fn shell(script: &str) -> Probe {
         let command = ["/bin/sh", "-c", script].map(str::to_owned).to_vec();

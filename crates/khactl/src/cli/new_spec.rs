@@ -30,7 +30,7 @@ pub struct NewSpecArgs {
     /// Use a routed VIP, which may be outside the hosts' networks; their routing daemons must announce it
     #[arg(long)]
     pub routed: bool,
-    /// A Kubernetes release, a minor version such as v1.37, or `stable` [default: v1.34.13, which is past its end of life]
+    /// A Kubernetes release, a minor version such as v1.37, or `stable` [default: v1.36.7]
     #[arg(long, value_name = "VERSION", value_parser = kubernetes)]
     pub kubernetes: Option<String>,
     /// The etcd version [default: that of a bundle in the store, or else one that fits Kubernetes]
@@ -107,7 +107,7 @@ pub fn requested_minor(text: &str) -> Option<u16> {
     (version.major == 1).then_some(version.minor)
 }
 
-fn kubernetes(text: &str) -> Result<String, String> {
+pub(super) fn kubernetes(text: &str) -> Result<String, String> {
     release(text)
         .map(|version| version.to_string())
         .or_else(|| requested_minor(text).map(|minor| format!("v1.{minor}")))
@@ -120,7 +120,7 @@ fn kubernetes(text: &str) -> Result<String, String> {
 }
 
 /// Without the `v`, as in a bundle's manifest.
-fn etcd(text: &str) -> Result<String, String> {
+pub(super) fn etcd(text: &str) -> Result<String, String> {
     release(text)
         .map(|_| text.trim_start_matches('v').to_owned())
         .ok_or_else(|| format!("expected a release, for example {DEFAULT_ETCD}"))

@@ -126,10 +126,7 @@ pub(super) fn download(
         out: bundle.path.clone(),
         backoff: BackoffPolicy::default(),
     };
-    let attempt = |options: &BundleOptions| {
-        let mut bar = Bar::new(output);
-        install(options, &mut |progress| bar.show(progress))
-    };
+    let attempt = |options: &BundleOptions| install_with_bar(options, output);
     let outcome = former::with_fallback(&mut options, etcd_named, output, attempt);
     outcome.map_err(|error| {
         let advice = if upstream && matches!(error, BundleError::Download { .. }) {
@@ -142,6 +139,11 @@ pub(super) fn download(
             ..failed(action)(error)
         }
     })
+}
+
+pub(super) fn install_with_bar(options: &BundleOptions, output: Output) -> Result<(), BundleError> {
+    let mut bar = Bar::new(output);
+    install(options, &mut |progress| bar.show(progress))
 }
 
 fn import(args: &BundleImportArgs, output: Output) -> Result<(), Failure> {
@@ -189,7 +191,7 @@ fn shown(found: &[Imported]) -> String {
     table(&["BUNDLE", "KUBERNETES", "ETCD", "ARCH", "DIGEST"], rows)
 }
 
-fn failed(context: &'static str) -> impl FnOnce(BundleError) -> Failure {
+pub(super) fn failed(context: &'static str) -> impl FnOnce(BundleError) -> Failure {
     move |error| {
         Failure::new(
             error.code(),

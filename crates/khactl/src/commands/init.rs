@@ -50,6 +50,9 @@ When the hosts have joined, test the cluster, and then a failover on your networ
   khactl check
   khactl check --failover
 
+When the hosts have joined, try what applications need:
+  khactl check
+
 Backups are off. To turn them on:
   khactl backup keygen --out backup.key    # store this file outside the cluster
   khactl config show > cluster.yaml

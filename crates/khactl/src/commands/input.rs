@@ -31,7 +31,7 @@ pub(super) fn text(path: &Path) -> Result<String, Failure> {
         return Err(unusable(path, "it is larger than 1 MiB"));
     }
     let text =
-        String::from_utf8(bytes).map_err(|_| unusable(path, "the file is not UTF-8 text"))?;
+        khactl_model::text::decode(&bytes).map_err(|error| unusable(path, &error.to_string()))?;
     // The agent would treat an empty field as an omitted option.
     if text.trim().is_empty() {
         return Err(unusable(path, "it is empty"));

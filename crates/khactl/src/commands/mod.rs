@@ -4,6 +4,7 @@ mod automation;
 mod backends;
 mod backup;
 mod bundle;
+pub(crate) mod check;
 mod completion;
 mod config;
 mod confirmation;
@@ -32,6 +33,7 @@ mod node_fence;
 mod node_list;
 mod node_move;
 mod operation;
+mod outage;
 mod preflight;
 mod reboot;
 mod recover;
@@ -85,6 +87,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Token(command) => block_on(token::run(&agent()?, command, output)),
         Command::Manifests(command) => block_on(manifests::run(&agent()?, command, output)),
         Command::Status(args) => block_on(status::run(&agent()?, args, output)),
+        Command::Check(args) => return block_on(check::run(&agent()?, args, output)),
         Command::Network => block_on(network::run(&agent()?, output)),
         Command::Node(crate::cli::NodeCommand::Move(args)) => {
             block_on(node_move::run(&agent()?, args, output))

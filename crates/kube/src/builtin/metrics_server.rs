@@ -111,10 +111,11 @@ fn permissions() -> Vec<Value> {
     ]
 }
 
-/// The newest release that supports the Kubernetes minor. As for CoreDNS, a mirror holds the image without the extra directory.
+/// A release that supports the Kubernetes minor. As for CoreDNS, a mirror holds the image without the extra directory.
 fn image(spec: &ClusterSpec, version: KubernetesVersion) -> String {
     let tag = match version.minor {
-        31.. => "v0.8.1",
+        36.. => "v0.9.0",
+        31..=35 => "v0.8.1",
         27..=30 => "v0.7.2",
         _ => "v0.6.4",
     };

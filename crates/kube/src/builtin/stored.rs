@@ -42,6 +42,30 @@ pub fn pin_proxy_mode(spec: &mut ClusterSpec, stored: &[Value]) {
     }
 }
 
+/// A stored set with the former default Corefile gets the present one only when its Pods restart for another reason.
+pub fn keep_corefile(spec: &mut ClusterSpec, stored: &[Value]) {
+    let (text, mut former) = (super::coredns::former_corefile(spec), spec.clone());
+    if let Some(addon) = &mut former.addons.coredns {
+        addon.corefile.get_or_insert(text);
+    }
+    // The template has the Corefile's hash, and differs from the second Node on.
+    let template = |objects: &[Value]| {
+        let mut objects = objects.iter();
+        objects.find_map(|object| object.pointer("/spec/template").cloned())
+    };
+    let is_unchanged = [0, 2].into_iter().any(|nodes| {
+        let inputs = super::Inputs {
+            spec: &former,
+            ca_pem: "",
+            nodes,
+        };
+        template(&super::objects_of(COREDNS, &inputs)) == template(stored)
+    });
+    if is_unchanged {
+        *spec = former;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use khactl_model::manifests::Manifests;
@@ -68,6 +92,23 @@ mod tests {
                 .bytes,
         )
         .unwrap()
+    }
+
+    #[test]
+    fn the_corefile_changes_only_when_the_pods_start_or_restart_anyway() {
+        let dns = |version: &str| spec(version, "", "addons: {coredns: {}}");
+        let kept = |mut spec: ClusterSpec, stored: &[Value]| {
+            keep_corefile(&mut spec, stored);
+            store(COREDNS, &spec)
+        };
+        let mut old = dns("v1.30.1");
+        let text = crate::builtin::coredns::former_corefile(&old);
+        old.addons.coredns.as_mut().unwrap().corefile = Some(text);
+        let (released, present) = (store(COREDNS, &old), store(COREDNS, &dns("v1.34.3")));
+        assert_eq!(kept(dns("v1.30.1"), &released), released);
+        for stored in [&released, &present, &Vec::new()] {
+            assert_eq!(kept(dns("v1.34.3"), stored), present);
+        }
     }
 
     #[test]

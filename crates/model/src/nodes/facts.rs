@@ -19,6 +19,10 @@ pub struct NodeFacts {
     pub objects: Option<BTreeMap<String, NodeObject>>,
     /// What the spec asks for.
     pub configs: NodeConfigs,
+    /// For each host whose drain waits only for volumes: a description of one.
+    pub detaching: BTreeMap<String, String>,
+    /// For each ended turn that was examined: its operation, and a description of a workload that is less ready than before, if any.
+    pub shortfalls: BTreeMap<String, (u64, Option<String>)>,
     /// The nodes with a kubelet, members included. A missing node is [`Reach::Unknown`].
     pub reach: BTreeMap<String, Reach>,
     /// So many nodes seem lost that the measurement is suspect, and nothing automatic may act on it.
@@ -35,6 +39,8 @@ impl NodeFacts {
             reports: BTreeMap::new(),
             objects: None,
             configs: NodeConfigs::NONE,
+            detaching: BTreeMap::new(),
+            shortfalls: BTreeMap::new(),
             reach: BTreeMap::new(),
             mass_loss: false,
             unrecorded: BTreeMap::new(),

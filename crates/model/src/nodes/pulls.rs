@@ -19,7 +19,7 @@ impl fmt::Debug for Secret {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pulls {
-    /// By `HOST` or `HOST:PORT`.
+    /// By `HOST` or `HOST:PORT`, or `_default` for all others.
     pub registries: BTreeMap<String, Registry>,
     /// `None`: the node agent's environment applies.
     pub proxy: Option<Proxy>,

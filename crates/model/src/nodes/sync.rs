@@ -180,9 +180,19 @@ pub struct NetworkConfig {
     /// `spec.nodes.mtu`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u16>,
+    /// `spec.nodes.vxlanPort`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vxlan_port: Option<u16>,
     /// The lost nodes to whose Pods the open connections are reset.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<Peer>,
+}
+
+impl NetworkConfig {
+    /// The UDP port of the tunnels.
+    pub fn port(&self) -> u16 {
+        self.vxlan_port.unwrap_or(super::VXLAN_PORT)
+    }
 }
 
 /// A host of the built-in network.
@@ -229,6 +239,9 @@ pub struct NodeReport {
     pub can_reboot: bool,
     /// khanode knows [`Desired::pulls`].
     pub applies_pulls: bool,
+    /// khanode knows [`NetworkConfig::vxlan_port`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub applies_vxlan_port: bool,
     /// The [`NodeConfig::id`] that containerd and the kubelet were started with; empty before the first.
     pub config_id: String,
     /// The newest [`NodeConfig::id`] whose bundle is on the node.

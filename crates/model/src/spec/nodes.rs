@@ -28,6 +28,11 @@ pub struct NodesSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(range(min = 1000, max = 65000)))]
     pub mtu: Option<u16>,
+    /// The UDP port of the built-in network, from 1024 to 29999. Unset, it is 8472. A change interrupts the traffic between nodes until
+    /// they have all switched. Requires feature level 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(range(min = 1024, max = 29999)))]
+    pub vxlan_port: Option<u16>,
     /// How many nodes an upgrade, a configuration change or a reboot drains at the same time: 1 to 1000, or a percentage of the nodes
     /// that are not members, rounded down to at least one. A percentage requires feature level 4.
     #[cfg_attr(feature = "schema", schemars(schema_with = "super::schema::max_unavailable", extend("default" = 1)))]
@@ -47,7 +52,7 @@ pub struct NodesSpec {
     /// `taints`, `kubelet.config`, `kubelet.extraArgs` and `containerd`. Requires feature level 3.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pools: BTreeMap<String, super::PoolSpec>,
-    /// Powers off a node that has been lost for 15 s, so that its Pods can start elsewhere. Requires feature level 3.
+    /// Powers off a node that is lost, so that its Pods can start elsewhere. Requires feature level 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fencing: Option<super::FencingSpec>,
     /// Labels of every node that khactl runs.
@@ -133,6 +138,7 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
         "controlPlane",
         "network",
         "mtu",
+        "vxlanPort",
         "maxUnavailable",
         "protectHosts",
         "fencing",
@@ -161,6 +167,7 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
         ),
         network,
         mtu: r.optional(&nodes, "mtu", |scalar| mtu(scalar, network)),
+        vxlan_port: r.optional(&nodes, "vxlanPort", |scalar| vxlan_port(scalar, network)),
         max_unavailable: r.value(
             &nodes,
             "maxUnavailable",
@@ -193,6 +200,23 @@ fn control_plane(scalar: Scalar<'_>) -> Result<ControlPlaneNodes, Refusal> {
 fn network(scalar: Scalar<'_>) -> Result<PodNetwork, Refusal> {
     let words = [("builtin", PodNetwork::Builtin), ("none", PodNetwork::None)];
     scalars::word(scalar, &words, "a pod network")
+}
+
+/// The hosts drop other traffic to this port, so it is below the node ports and the ephemeral ports.
+fn vxlan_port(scalar: Scalar<'_>, network: PodNetwork) -> Result<u16, Refusal> {
+    if network == PodNetwork::None {
+        return Err(Refusal::malformed(
+            "applies only to the built-in network",
+            "Remove it.",
+        ));
+    }
+    match scalars::number("a UDP port", 1_024_u16..=29_999)(scalar)? {
+        crate::AGENT_PORT => Err(Refusal::malformed(
+            "is the port of the VIP's lease",
+            "Choose another port, for example 8473.",
+        )),
+        port => Ok(port),
+    }
 }
 
 fn mtu(scalar: Scalar<'_>, network: PodNetwork) -> Result<u16, Refusal> {
@@ -265,6 +289,9 @@ mod tests {
         for field in [
             "maxUnavailable: 0",
             "mtu: 999",
+            "vxlanPort: 53",
+            "vxlanPort: 9443",
+            "vxlanPort: 8473, network: none",
             "mtu: 1400, network: none",
             "taints: ['a:Never']",
             "registryMirrors: {'..': 'http://m.test'}",

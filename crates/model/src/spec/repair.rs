@@ -45,7 +45,7 @@ impl RepairSpec {
     clippy::trivially_copy_pass_by_ref,
     reason = "serde passes a reference"
 )]
-fn with_unit<S: Serializer>(seconds: &u32, serializer: S) -> Result<S::Ok, S::Error> {
+pub(super) fn with_unit<S: Serializer>(seconds: &u32, serializer: S) -> Result<S::Ok, S::Error> {
     let whole = UNITS.iter().find(|(_, size)| seconds.is_multiple_of(*size));
     let (unit, size) = whole.unwrap_or(&UNITS[2]);
     serializer.collect_str(&format_args!("{}{unit}", seconds / size))
@@ -60,7 +60,7 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> RepairSpec {
     }
 }
 
-fn interval(scalar: Scalar<'_>) -> Result<u32, Refusal> {
+pub(super) fn interval(scalar: Scalar<'_>) -> Result<u32, Refusal> {
     let text = scalar.text;
     let advice = "Write a whole number with the unit s, m or h, from 1s to 24h, such as 10m.";
     let seconds = UNITS.iter().find_map(|(unit, size)| {

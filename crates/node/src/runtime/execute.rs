@@ -140,6 +140,13 @@ impl Runtime {
         for (name, text) in &launch.files {
             self.node.write(name, text).await?;
         }
+        if daemon == Daemon::Containerd {
+            Box::pin(crate::selinux::label(
+                &self.node.config,
+                &launch.spec.program,
+            ))
+            .await;
+        }
         std::fs::create_dir_all(self.node.config.log_dir()).context(&action)?;
         self.log_starts
             .insert(daemon, tool::size(&self.log(daemon)));

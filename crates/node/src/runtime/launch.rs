@@ -93,6 +93,7 @@ pub(super) fn kubelet(
     let protected = khactl_plan::nodes::protection::apply(current, host);
     let text = format!("{:#}\n", render::kubelet(config, platform, &protected));
     let kubeconfig = format!("{:#}\n", render::kubeconfig(config, &desired.api_server));
+    // An upgrade's rehearsal lists these flags too, in `KUBELET_ARGUMENTS`.
     let mut args = vec![
         format!("--config={}", config.data("kubelet.yaml").display()),
         format!("--kubeconfig={}", config.data("kubelet.conf").display()),

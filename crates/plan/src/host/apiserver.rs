@@ -1,7 +1,7 @@
 //! kube-apiserver. It uses only the local etcd member, and starts only when that is a voter and recorded as started. This ensures that
 //! losing the data directory cannot drop acknowledged writes undetected.
 
-mod args;
+pub(super) mod args;
 
 use khactl_model::component::ComponentName;
 use khactl_model::state::EtcdStage;

@@ -1,7 +1,7 @@
 //! kube-scheduler: on every host, one of them leads. It reaches the API through this host's
 //! balancer, never through the VIP.
 
-mod args;
+pub(super) mod args;
 
 use khactl_model::component::ComponentName;
 

@@ -49,6 +49,7 @@ fn layer(problem: &Problem) -> Layer {
         codes::ADDON_NOT_STORED
         | codes::ROLLOUT_FAILING
         | codes::STATEFUL_VOLUME_STRANDED
+        | codes::POD_AWAITS_VOLUME
         | codes::SERVING_CERTIFICATE_NOT_APPROVED => Layer::Workload,
         codes::API_SERVICE_UNAVAILABLE
         | codes::WEBHOOK_WITHOUT_ENDPOINT
@@ -75,7 +76,7 @@ fn layer(problem: &Problem) -> Layer {
         | codes::RESTART_PENDING
         | codes::LOOPBACK_EXPIRES => Layer::Overdue,
         codes::EVEN_HOSTS | codes::NODE_STATUS_REDUNDANCY => Layer::Redundancy,
-        codes::NODE_STATUS_NOT_READY => Layer::Node,
+        codes::NODE_UNDER_PRESSURE | codes::NODE_STATUS_NOT_READY => Layer::Node,
         code if super::nodes::is_node_code(code) => Layer::NodeAgent,
         _ => match problem.subject.as_str() {
             "etcd" => Layer::Etcd,

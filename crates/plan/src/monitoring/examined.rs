@@ -68,6 +68,8 @@ impl Examined {
                 self.loops.contains("services")
             }
             codes::STATEFUL_VOLUME_STRANDED => self.loops.contains("stateful-sets"),
+            codes::POD_AWAITS_VOLUME => self.loops.contains("volumes"),
+            codes::NODE_UNDER_PRESSURE => self.loops.contains("pressure"),
             codes::ROLLOUT_FAILING => self.loops.contains("rollouts"),
             codes::JOIN_OBJECT_OUTDATED => self.loops.contains("imported"),
             codes::ADDON_NOT_STORED => self.loops.contains("builtin"),

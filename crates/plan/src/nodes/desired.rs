@@ -117,6 +117,7 @@ impl Common {
                 witnesses: witnesses.map(Host::agent_address).collect(),
                 slowdown: (slowdown > 1).then_some(slowdown),
                 mtu: spec.nodes.as_ref().and_then(|nodes| nodes.mtu),
+                vxlan_port: spec.nodes.as_ref().and_then(|nodes| nodes.vxlan_port),
             }),
             last_restore: state.nodes.last_restore,
             unsettled_restore: state.unsettled_restore_name(),

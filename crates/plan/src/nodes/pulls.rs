@@ -3,7 +3,9 @@
 use std::fmt::Write as _;
 
 use khactl_model::nodes::{Proxy, Pulls, Registry, Secret};
-use khactl_model::spec::{ClusterSpec, NodeFileContents, NodeFileKind, ProxySpec, RegistrySpec};
+use khactl_model::spec::{
+    ANY_REGISTRY, ClusterSpec, NodeFileContents, NodeFileKind, ProxySpec, RegistrySpec,
+};
 
 pub fn pulls(spec: &ClusterSpec, contents: &NodeFileContents) -> Pulls {
     let Some(nodes) = &spec.nodes else {
@@ -12,9 +14,18 @@ pub fn pulls(spec: &ClusterSpec, contents: &NodeFileContents) -> Pulls {
     let entries = nodes.registries.iter();
     Pulls {
         registries: entries
-            .map(|(name, entry)| (name.clone(), registry(name, entry, contents)))
+            .map(|(name, entry)| (directory(name).to_owned(), registry(name, entry, contents)))
             .collect(),
         proxy: nodes.proxy.as_ref().map(|one| proxy(spec, one, contents)),
+    }
+}
+
+/// Nodes of every version use an entry's name as its directory, and containerd falls back to the directory `_default`.
+fn directory(name: &str) -> &str {
+    if name == ANY_REGISTRY {
+        "_default"
+    } else {
+        name
     }
 }
 
@@ -99,6 +110,13 @@ mod tests {
         assert_eq!(b.client_pem, Some(Secret("c4nary/c\nc4nary/k\n".into())));
         assert!(a.client_pem.is_none() && b.login.is_none() && found.proxy.is_none());
         assert!(!format!("{found:?}").contains("c4nary"));
+    }
+
+    #[test]
+    fn nodes_get_the_entry_for_all_registries_under_the_name_that_containerd_reads() {
+        let found = of("registries: {'*': {mirrors: ['https://m']}}");
+        assert_eq!(found.registries.len(), 1);
+        assert_eq!(found.registries["_default"].mirrors, ["https://m"]);
     }
 
     #[test]

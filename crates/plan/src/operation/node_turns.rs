@@ -16,13 +16,18 @@ use crate::nodes::has_kubelet;
 
 /// How many hosts may be unavailable together with `name` and `others`: the lowest limit of their pools.
 pub(super) fn max_unavailable(cx: &ClusterCx<'_>, name: &str, others: &[&str]) -> u16 {
-    let limit = |host: &str| {
-        let nodes = cx.spec.nodes.as_ref();
-        nodes.map_or(1, |nodes| nodes.max_unavailable_for(cx.state.pool_of(host)))
+    let Some(nodes) = &cx.spec.nodes else {
+        return 1;
     };
-    others
-        .iter()
-        .fold(limit(name), |lowest, other| lowest.min(limit(other)))
+    let hosts = others.iter().copied().chain([name]);
+    let mut pools: Vec<_> = hosts.map(|host| cx.state.pool_of(host)).collect();
+    pools.sort_unstable();
+    pools.dedup();
+    pools
+        .into_iter()
+        .map(|pool| nodes.max_unavailable_for(pool, |of| cx.state.worker_count(of)))
+        .min()
+        .unwrap_or(1)
 }
 
 /// Whether a node may only have yet to find this leader.

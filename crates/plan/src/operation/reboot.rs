@@ -140,6 +140,15 @@ pub fn begin_reboot(
     }))
 }
 
+/// The hosts in a command from [`begin_reboot`], in their order.
+pub fn planned_reboots(command: &Command) -> impl Iterator<Item = &str> {
+    let names = match command {
+        Command::BeginOperation { params, .. } => params.get(HOSTS),
+        _ => None,
+    };
+    names.into_iter().flat_map(|names| names.split(','))
+}
+
 /// The hosts of a reboot, in their order.
 pub fn reboot_targets(record: &Operation) -> impl Iterator<Item = &str> {
     record

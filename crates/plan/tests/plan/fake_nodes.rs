@@ -132,7 +132,9 @@ impl FakeCluster {
         turns.retain(|name, _| self.state.node_turn(name).is_some());
         for name in turns.keys() {
             let (nodes, pool) = (self.spec.nodes.as_ref(), self.state.pool_of(name));
-            let limit = nodes.map_or(1, |nodes| nodes.max_unavailable_for(pool));
+            let limit = nodes.map_or(1, |nodes| {
+                nodes.max_unavailable_for(pool, |of| self.state.worker_count(of))
+            });
             assert!(turns.len() <= usize::from(limit), "{turns:?}");
         }
         for (name, turn) in turns {

@@ -298,3 +298,11 @@ proptest! {
         prop_assert!(cluster.state.running(NodeRollout).is_none());
     }
 }
+
+#[test]
+fn a_percentage_refers_to_the_workers_of_a_pool_or_of_the_cluster() {
+    let cluster = pooled();
+    let in_pool = NODES.iter().filter(|name| name.starts_with('a')).count();
+    assert_eq!(cluster.state.worker_count(Some("a")), in_pool);
+    assert_eq!(cluster.state.worker_count(None), NODES.len());
+}

@@ -73,7 +73,7 @@ fn a_broken_bundle_is_replaced_after_an_irreversible_step(cluster: &Cluster) -> 
     };
     let (broken, good) = (BundleCopy::make(), BundleCopy::make());
     broken.replace("kube-apiserver", Path::new("/bin/false"));
-    apply(&broken, "--no-emulation --yes").refused_with("KHA2705");
+    apply(&broken, "--no-emulation --skip-rehearsal --yes").refused_with("KHA2705");
     let advice = cluster.await_problem("KHA3300").advice;
     assert!(advice.contains("another patch release"), "{advice}");
     let safety_backup = || cluster.sh("cp1", "sha256sum /var/lib/khactl/safety-backup/*");

@@ -200,7 +200,8 @@ fn a_skipped_minor_is_refused(cluster: &Cluster) {
 fn a_broken_api_server_is_rolled_back(cluster: &Cluster) {
     let broken = BundleCopy::make();
     broken.replace("kube-apiserver", Path::new("/bin/false"));
-    let failed = apply(cluster, &broken.path());
+    apply(cluster, &broken.path()).refused_with("KHA2704");
+    let failed = apply(cluster, &format!("{} --skip-rehearsal", broken.path()));
     failed.refused_with("KHA2706");
     assert!(failed.stderr.contains("kube-apiserver of cp"), "{failed}");
 }

@@ -5,11 +5,15 @@ use khactl_tests::{Cluster, NodeFault, StatefulWriter, built_bundle, with_servic
 
 use super::{NODES, khactl, kubectl};
 
+/// Later releases of Kubernetes turn these on by default.
+const LATER_GATES: &str = "    apiServer: {extraArgs: {feature-gates: 'WatchCacheInitializationPostStartHook=true,\
+    StrictIPCIDRValidation=true,ConcurrentWatchObjectDecode=true,AllowUnsafeMalformedObjectDeletion=true,WatchListClient=true'}}\n";
+
 #[test]
 fn a_service_at_the_vip_and_a_stateful_pod_survive_a_lost_node_and_a_node_repairs_itself()
 -> Result<()> {
     let cluster = &Cluster::boot_with_nodes("nodesapps", 1, 2, &built_bundle());
-    let spec = with_service_ports(&cluster.spec().yaml(), &[80]);
+    let spec = with_service_ports(&cluster.spec().yaml(), &[80]) + LATER_GATES;
     cluster.form_from(&(spec + &cluster.node_sections("controlPlane: tainted")));
     cluster.join_nodes();
     cluster.deploy_shop();

@@ -26,7 +26,7 @@ const ENDLESS_WAIT: &str = "power_timeout=3600\n";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
-fn long_the_recipe_only_powers_off_and_reveals_no_password() {
+fn long_the_recipe_switches_only_as_asked_and_reveals_no_password() {
     let script = Command::new(repository().join("tests/bmc/recipe.sh"));
     Running::start("recipe.sh", script).wait(LONG).ok();
 }

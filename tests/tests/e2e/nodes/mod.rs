@@ -3,6 +3,7 @@
 mod access;
 mod admin_kubectl;
 mod applications;
+mod check;
 mod components;
 mod configuration;
 mod disasters;
@@ -18,8 +19,10 @@ mod lost;
 mod metrics_server;
 mod monitoring;
 mod network;
+mod one_command;
 mod operations;
 mod pools;
+mod power;
 mod registries;
 mod restored_pods;
 
@@ -46,6 +49,7 @@ fn bare_hosts_become_nodes_and_run_pods() {
     components::logs_are_read_on_the_node(&cluster, "n1", "n2");
     components::logs_are_read_on_the_node(&cluster, "cp1", "n2");
     network::carries_traffic(&cluster);
+    check::passes(&cluster);
     host_port::answers_at_the_nodes_address(&cluster, "n2");
     network::a_killed_agent_restarts_no_container(&cluster);
     network::answers_during(&cluster, "the reboots", MayFail::AT_REBOOTS, || {

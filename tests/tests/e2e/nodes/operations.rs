@@ -27,6 +27,14 @@ pub(super) fn a_node_reboots_if_required(cluster: &Cluster) {
     // A lab node has a /run of its own.
     cluster.sh("n2", "touch /run/reboot-required");
     cluster.await_node("n2", "requires a reboot", |node| node.reboot_required);
+    // At least one of the two has to ask another host, the leader.
+    for host in ["cp1", "cp2"] {
+        let plan = cluster
+            .khactl(host, &["reboot", "--all", "--if-required", "--dry-run"])
+            .ok();
+        assert!(plan.contains("in this order: n2\n"), "{plan}");
+    }
+    assert!(rebooted(cluster, &before).is_empty());
     khactl(cluster, "reboot --all --if-required").ok();
     assert_eq!(rebooted(cluster, &before), ["n2"]);
     assert_eq!(web_pods_on(cluster, "n2"), "");

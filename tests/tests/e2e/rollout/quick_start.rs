@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use khactl::cli::DEFAULT_ETCD;
+use khactl_model::releases::{DEFAULT_KUBERNETES, LAB_KUBERNETES, Minor};
 use khactl_tests::{Hosts, Mirror, Packages, Version, built_bundle, quick_start, repository};
 
 use super::{HOSTS, api_answers_at_the_vip};
@@ -17,7 +17,8 @@ fn by_hand_it_works_word_for_word() {
     for host in HOSTS {
         hosts.bring(host, &package, &name);
     }
-    let mirror = Mirror::serve_as(hosts.scratch(), DEFAULT_ETCD, "10.77.0.1", |binary| {
+    let etcd = Minor::nearest_to(LAB_KUBERNETES).etcd;
+    let mirror = Mirror::serve_as(hosts.scratch(), etcd, "10.77.0.1", |binary| {
         hosts.beside(binary)
     });
     let prelude = format!("set -e\nexport KHACTL_MIRROR={}", mirror.url());
@@ -76,8 +77,9 @@ fn with_ansible_it_works_word_for_word() {
     hosts.run_as_admin(&clone, &prepared.script).ok();
     let inventory = clone.join("inventory.yml");
     let example = fs::read_to_string(&inventory).expect("the inventory");
-    // The hosts match the example, so only the file paths change. `make kube` produces a directory instead of an archive.
+    // The hosts match the example, so only the version and the file paths change. `make kube` produces a directory instead of an archive.
     let edited = example
+        .replace(DEFAULT_KUBERNETES, LAB_KUBERNETES)
         .replace(
             "/srv/khactl/v1.34.3.tar.gz",
             &built_bundle().to_string_lossy(),

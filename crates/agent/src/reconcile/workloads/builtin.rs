@@ -157,6 +157,9 @@ async fn adjust(member: &Member, name: &str, spec: &ClusterSpec) -> (ClusterSpec
                 .to_owned(),
         });
     }
+    if name == COREDNS {
+        stored::keep_corefile(&mut adjusted, &objects);
+    }
     if name == KUBE_PROXY {
         stored::pin_proxy_mode(&mut adjusted, &objects);
     }

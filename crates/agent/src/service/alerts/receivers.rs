@@ -195,12 +195,14 @@ async fn post(url: &str, ca_file: &str, body: String) -> Result<(), String> {
     let failed = |error: reqwest::Error| chain(&error.without_url());
     let roots = match ca_file {
         "" => Vec::new(),
-        path => Certificate::from_pem_bundle(
-            &tokio::fs::read(path)
+        path => {
+            let bytes = tokio::fs::read(path)
                 .await
-                .map_err(|error| format!("{path}: {error}"))?,
-        )
-        .map_err(failed)?,
+                .map_err(|error| format!("{path}: {error}"))?;
+            // A bundle may have comments in any encoding.
+            let pem = khactl_model::text::decode(&bytes).map_or(bytes, String::into_bytes);
+            Certificate::from_pem_bundle(&pem).map_err(failed)?
+        }
     };
     let builder = || {
         Client::builder()

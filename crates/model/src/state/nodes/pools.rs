@@ -127,6 +127,17 @@ impl ClusterState {
         Some(&self.nodes.pools.nodes.get(name)?.pool)
     }
 
+    /// How many nodes a pool has or, given `None`, the cluster. Members do not count, because they often run no applications.
+    pub fn worker_count(&self, pool: Option<&str>) -> usize {
+        let (records, members) = (&self.nodes.records, self.hosts.keys());
+        let Some(wanted) = pool else {
+            return records.len() - members.filter(|name| records.contains_key(*name)).count();
+        };
+        let placed = self.nodes.pools.nodes.values();
+        placed.filter(|one| one.pool == wanted).count()
+            - members.filter(|name| self.pool_of(name) == pool).count()
+    }
+
     pub fn pool_of_token(&self, token_id: &str) -> Option<&str> {
         self.nodes.pools.tokens.get(token_id).map(String::as_str)
     }

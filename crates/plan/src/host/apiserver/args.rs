@@ -27,7 +27,7 @@ const CONFLICTING_FLAGS: [(&str, &str); 3] = [
 ];
 
 /// The arguments of this host's apiserver.
-pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
+pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
     let pki = cx.paths.pki("kube-apiserver");
     let spec = cx.spec;
     let api = &spec.control_plane.api_server;

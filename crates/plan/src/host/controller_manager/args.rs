@@ -6,7 +6,7 @@ use crate::host::cx::Cx;
 use crate::host::flags::Flags;
 
 /// The arguments of this host's controller-manager.
-pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
+pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
     let pki = cx.paths.pki("kube-controller-manager");
     let kubeconfig = cx.paths.kubeconfig(ComponentName::KubeControllerManager);
     let network = &cx.spec.network;

@@ -32,7 +32,7 @@ pub(crate) fn undetermined(cx: &Cx<'_>) -> Option<String> {
 }
 
 /// The arguments of this host's member.
-pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
+pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
     let host = cx.host;
     let pki = cx.paths.pki("etcd");
     let client = host.etcd_client_url();

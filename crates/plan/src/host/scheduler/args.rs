@@ -6,7 +6,7 @@ use crate::host::cx::Cx;
 use crate::host::flags::Flags;
 
 /// The arguments of this host's scheduler.
-pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
+pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
     let pki = cx.paths.pki("kube-scheduler");
     let kubeconfig = cx.paths.kubeconfig(ComponentName::KubeScheduler);
     let mut flags = Flags::default();

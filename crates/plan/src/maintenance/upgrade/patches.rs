@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn only_a_later_patch_release_of_the_same_minor_version_is_named() {
         let current = format!("minVersion: {DEFAULT_COREDNS}");
-        let old = warned("v1.34.3", "v3.5.9", "");
+        let old = warned("v1.36.3", "v3.6.9", "");
         for advice in [
             &format!("--kubernetes {DEFAULT_KUBERNETES}"),
             &format!("--etcd {DEFAULT_ETCD}"),

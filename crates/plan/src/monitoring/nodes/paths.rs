@@ -29,6 +29,7 @@ struct Probe<'a> {
     from: &'a str,
     to: &'a str,
     path: PeerPath,
+    port: u16,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +50,7 @@ pub(super) struct Paths<'a> {
 impl<'a> Paths<'a> {
     pub(super) fn assess(view: &NodesView<'a>) -> Self {
         let mut paths = Self::default();
+        let port = view.spec.nodes.as_ref().and_then(|nodes| nodes.vxlan_port);
         let mut hosts: BTreeMap<IpAddr, (&str, &[PeerPath])> = BTreeMap::new();
         for (name, record) in &view.state.nodes.records {
             match (view.phase(name, record), witness(view, name)) {
@@ -75,6 +77,7 @@ impl<'a> Paths<'a> {
                     from,
                     to,
                     path: *path,
+                    port: port.unwrap_or(VXLAN_PORT),
                 };
                 pairs.insert(probe.pair());
                 paths.measured += 1;
@@ -194,9 +197,10 @@ impl<'a> Probe<'a> {
             carried,
             underlay,
         } = self.path;
+        let port = self.port;
         match (carried, underlay) {
-            (0, true) => format!("{address} answers a ping, but nothing on port {VXLAN_PORT}/udp"),
-            (0, false) => format!("{address} answers neither a ping nor on port {VXLAN_PORT}/udp"),
+            (0, true) => format!("{address} answers a ping, but nothing on port {port}/udp"),
+            (0, false) => format!("{address} answers neither a ping nor on port {port}/udp"),
             _ => {
                 format!("packets larger than {carried} bytes are lost, and the Pods' MTU is {mtu}")
             }
@@ -212,13 +216,18 @@ fn problem(host: &str, subject: &str, scope: &str, mut probes: Vec<Probe<'_>>) -
     let probe = *sized
         .filter(|_| typical.path.carried > 0)
         .unwrap_or(&typical);
-    let Probe { from, to, path } = probe;
+    let Probe {
+        from,
+        to,
+        path,
+        port,
+    } = probe;
     let (code, fault, advice) = match (path.carried, path.underlay) {
         (0, true) => (
             codes::OVERLAY_PORT_BLOCKED,
             "is blocked",
             format!(
-                "allow {VXLAN_PORT}/udp in both directions between all hosts, in their firewalls and in any security group"
+                "allow {port}/udp in both directions between all hosts, in their firewalls and in any security group; if the network itself drops it, set spec.nodes.vxlanPort"
             ),
         ),
         (0, false) => (
@@ -226,7 +235,7 @@ fn problem(host: &str, subject: &str, scope: &str, mut probes: Vec<Probe<'_>>) -
             "has no connection",
             format!(
                 "if the other hosts cannot reach {to} at {}, set advertiseAddress in its /etc/khactl/khad.yaml and join it again with \
-                 a new token; otherwise allow {VXLAN_PORT}/udp in both directions between all hosts",
+                 a new token; otherwise allow {port}/udp in both directions between all hosts",
                 path.address
             ),
         ),

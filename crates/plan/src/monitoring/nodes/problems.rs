@@ -110,6 +110,7 @@ pub(super) fn add(
         if let Some(report) = view.facts.report(name, view.boot_ms) {
             found.extend(of_report(name, report, view.wall_ms));
             found.extend(ignores_pulls(view, spec, name, report));
+            found.extend(ignores_port(spec, name, report));
             if held.contains(name) {
                 found.push(held_kubelet(name));
             } else if phase == Phase::NotReady {
@@ -222,6 +223,20 @@ fn of_report(name: &str, report: &NodeReport, wall_ms: i64) -> Vec<Problem> {
         ));
     }
     found
+}
+
+fn ignores_port(spec: &NodesSpec, name: &str, report: &NodeReport) -> Option<Problem> {
+    (spec.vxlan_port? != khactl_model::nodes::VXLAN_PORT && !report.applies_vxlan_port).then(|| {
+        problem(
+            codes::OVERLAY_PORT_IGNORED,
+            name,
+            format!(
+                "its node agent runs {}, which ignores spec.nodes.vxlanPort",
+                field(&report.version)
+            ),
+            "upgrade the khactl package there",
+        )
+    })
 }
 
 fn ignores_pulls(

@@ -304,6 +304,13 @@ pub(super) fn newer_field(level: usize, section: &str, value: &Value) -> Option<
             "labels" | "nodeSelector" | "registryMirrors" | "requiredClaims" => {
                 (value.is_object() || value.is_array()).then(|| key.clone())
             }
+            // Up to level 3, these fields exist, but not in these forms.
+            "registries" if level <= 3 && key == khactl_model::spec::ANY_REGISTRY => {
+                Some(key.clone())
+            }
+            "nodes" | "pool" if level <= 3 && key == "maxUnavailable" && value.is_string() => {
+                Some(format!("{key} as a percentage"))
+            }
             "targets" => below("target"),
             "files" => below("file"),
             "pools" => below("pool"),

@@ -186,6 +186,29 @@ mod tests {
     }
 
     #[test]
+    fn a_form_that_cannot_be_stored_as_an_older_one_requires_level_4() {
+        for (level, nodes) in [
+            (
+                2,
+                "maxUnavailable: '3', taints: [{key: a, effect: NoSchedule}]",
+            ),
+            (3, "proxy: {https: 'http://p', noProxy: 'a,b'}"),
+            (4, "maxUnavailable: 25%"),
+            (4, "pools: {a: {maxUnavailable: 25%}}"),
+            (4, "registries: {'*': {mirrors: ['https://m']}}"),
+        ] {
+            let text = format!(
+                "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  vip: {{addresses: [10.77.0.100/24]}}\n  \
+                 controlPlane: {{kubernetesVersion: v1.34.3, bundle: /b}}\n  nodes: {{bundle: /n, {nodes}}}\n"
+            );
+            let spec = ClusterSpec::parse(&text).unwrap();
+            let stored = spec.to_yaml();
+            assert_eq!(ClusterSpec::parse_stored(&stored).unwrap(), spec);
+            assert_eq!(spec_requirement(&stored).unwrap().level, level, "{nodes}");
+        }
+    }
+
+    #[test]
     fn a_field_requires_the_first_level_that_reads_it() {
         for (level, path) in [
             (2, "spec.vip.onAcquire"),
