@@ -70,7 +70,7 @@ impl<'a> Fencing<'a> {
     /// The field of `spec.nodes`, in flow style.
     pub fn field(timeout: Duration) -> String {
         format!(
-            "fencing: {{command: [{AGENT}, 'off'], checkCommand: [{AGENT}, check], timeoutSeconds: {}}}",
+            "fencing: {{command: [{AGENT}, 'off'], checkCommand: [{AGENT}, check], startupGrace: 1m, timeoutSeconds: {}}}",
             timeout.as_secs()
         )
     }

@@ -50,7 +50,7 @@ fn a_minor_version_is_resolved_and_its_images_are_listed() {
     let images = || khactl(dir, "bundle images -f spec");
     assert_eq!(
         images().unwrap(),
-        "registry.k8s.io/coredns/coredns:v1.14.7\nregistry.k8s.io/kube-proxy:v1.36.10\nregistry.k8s.io/metrics-server/metrics-server:v0.9.0\nregistry.k8s.io/e2e-test-images/busybox:1.36.1-1\nregistry.k8s.io/pause:3.10.2\n"
+        "registry.k8s.io/coredns/coredns:v1.14.7\nregistry.k8s.io/kube-proxy:v1.36.10\nregistry.k8s.io/metrics-server/metrics-server:v0.8.1\nregistry.k8s.io/e2e-test-images/busybox:1.36.1-1\nregistry.k8s.io/pause:3.10.2\n"
     );
     write_manifest(&dir.join("store/nodes-v1.36.10"), "v1.35.0");
     assert!(images().unwrap().ends_with("/pause:3.10.1\n"));

@@ -41,8 +41,3 @@
     msg: "When the playbook has finished, run `khactl check` on {{ khactl_founder }} to test the cluster, and `khactl check --failover` to test the VIP."
   run_once: true
   when: not ansible_check_mode
-
-- name: Show the next step
-  ansible.builtin.debug:
-    msg: When all nodes have joined, run `khactl check` on a member to try what applications need.
-  run_once: true

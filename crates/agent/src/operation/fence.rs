@@ -4,7 +4,7 @@ use futures::StreamExt;
 use khactl_errors::{codes, counted};
 use khactl_kube::fencing::{Pod, Pods};
 use khactl_model::state::{FENCING_LEVEL, POWER_LEVEL, PowerCommand};
-use khactl_plan::nodes::fencing::{Leases, Verdict};
+use khactl_plan::nodes::fencing::{Leases, STARTING, Verdict};
 use khactl_plan::nodes::has_kubelet;
 use khactl_plan::operation::conflicts::{Wanted, conflicts};
 use khactl_plan::spec::features::Requirement;
@@ -206,7 +206,7 @@ pub(super) async fn before_removal(
     };
     drop(state);
     let timeout = Duration::from_millis(delay_ms) + job.timeout + AUTOMATIC_MARGIN;
-    let (noticed_by, deadline) = (boottime() + PROBE_TIMEOUT / 2, boottime() + timeout);
+    let (noticed_by, mut deadline) = (boottime() + PROBE_TIMEOUT / 2, boottime() + timeout);
     let cause = loop {
         match ask_leader(member, actor, name, false).await {
             Ok(FENCED) => {
@@ -217,6 +217,13 @@ pub(super) async fn before_removal(
             }
             Ok(_) if boottime() < deadline => progress.begin("fence").await,
             Ok(_) => break "its kubelet still renews its Lease, or the API is down".to_owned(),
+            // The node may be cut off with running Pods, so the removal must not overtake its fence.
+            Err(error) if error.cause == STARTING => {
+                deadline = boottime() + timeout;
+                progress.begin("fence").await;
+                progress.waiting("fence", STARTING).await;
+                time::pause(PROBE_TIMEOUT).await;
+            }
             Err(error) if error.code != codes::NODE_FENCE_ANSWERS => break error.cause,
             // The node may have lost power a moment ago, and the drain would exempt it from fencing.
             Err(_) if boottime() < noticed_by => {}

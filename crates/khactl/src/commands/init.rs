@@ -50,9 +50,6 @@ When the hosts have joined, test the cluster, and then a failover on your networ
   khactl check
   khactl check --failover
 
-When the hosts have joined, try what applications need:
-  khactl check
-
 Backups are off. To turn them on:
   khactl backup keygen --out backup.key    # store this file outside the cluster
   khactl config show > cluster.yaml
@@ -173,7 +170,7 @@ async fn provide_bundle(
         && output.format == Format::Table
     {
         warn(&format!(
-            "using Kubernetes {}, which the store or the source has; for its later fixes, pass `--kubernetes {DEFAULT_KUBERNETES}`",
+            "using Kubernetes {}, which the store or the source has; for a supported release, pass `--kubernetes {DEFAULT_KUBERNETES}`",
             spec.bundle.kubernetes
         ));
     }

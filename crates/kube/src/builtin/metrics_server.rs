@@ -114,8 +114,7 @@ fn permissions() -> Vec<Value> {
 /// A release that supports the Kubernetes minor. As for CoreDNS, a mirror holds the image without the extra directory.
 fn image(spec: &ClusterSpec, version: KubernetesVersion) -> String {
     let tag = match version.minor {
-        36.. => "v0.9.0",
-        31..=35 => "v0.8.1",
+        31.. => "v0.8.1",
         27..=30 => "v0.7.2",
         _ => "v0.6.4",
     };

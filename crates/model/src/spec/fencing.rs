@@ -53,7 +53,7 @@ pub struct FencingSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
     shutdown_grace: Option<Seconds>,
-    /// How long a node has to answer after all members have started anew, from 1s to 24h.
+    /// How long no node is fenced after all members have started anew, from 1s to 24h.
     /// The default is 5m. Requires feature level 4.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]

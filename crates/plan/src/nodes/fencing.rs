@@ -18,7 +18,7 @@ use khactl_model::state::{ClusterState, FenceCommand, FenceStage, Fencing, Refus
 use super::has_kubelet;
 
 pub use leases::Leases;
-pub use power::advisory;
+pub use power::{STARTING, advisory};
 
 /// How long a node must be lost, and its kubelet's Lease unchanged, before it is powered off, unless the spec sets a longer `delay`.
 pub const LOSS_MS: u64 = 15_000;

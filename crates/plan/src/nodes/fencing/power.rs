@@ -11,6 +11,9 @@ use super::{Remains, View};
 use crate::health::{FRESH_MS, Observations};
 
 const NODES_PER_ENTRY: usize = 200;
+/// The reason of a refusal that ends by itself.
+pub const STARTING: &str =
+    "the cluster has just started, and spec.nodes.fencing.startupGrace has not passed";
 
 impl View<'_> {
     fn records_power(&self) -> bool {
@@ -36,9 +39,25 @@ impl View<'_> {
             return Some("it has never answered the members' probes");
         }
         let may_be_booting = self.now_ms < since_ms + self.settings()?.startup_grace_ms();
-        may_be_booting.then_some(
-            "the cluster has just started, and spec.nodes.fencing.startupGrace has not passed",
-        )
+        may_be_booting.then_some(STARTING)
+    }
+
+    /// Why a node is not fenced soon after all members have started, even if it has answered: a network may come and go while a
+    /// site boots. A node that has joined since was no part of that start.
+    pub fn excuse_of_cold_start(
+        &self,
+        name: &str,
+        observations: &Observations,
+        wall_ms: i64,
+    ) -> Option<String> {
+        let up_ms = observations
+            .values()
+            .map(|(seen, age_ms)| seen.up.agent_ms.saturating_add(*age_ms))
+            .max()?;
+        // A clock that the power cut has set back must not make the node look new.
+        let joined_ms = wall_ms.abs_diff(self.state.nodes.records.get(name)?.admitted_at_ms);
+        (up_ms < self.settings()?.startup_grace_ms() && joined_ms > up_ms)
+            .then(|| STARTING.to_owned())
     }
 
     /// The entry that records the announced shutdowns, and the starts that have ended them.

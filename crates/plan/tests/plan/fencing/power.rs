@@ -1,6 +1,8 @@
 //! The graces before a fence, the waits during it, and the power-on after it.
 
+use khactl_model::health::Observation;
 use khactl_model::state::{FenceStage, PowerCommand, TurnCommand};
+use khactl_plan::health::Observations;
 use khactl_plan::nodes::fencing::{
     DETACH_WAIT_MS, Remains, Step, Verdict, advisory, is_deletion_due,
 };
@@ -67,6 +69,28 @@ fn a_node_that_is_missing_after_a_cold_start_is_fenced_after_five_minutes() {
     let names = ["n1".to_owned()].into();
     leader.apply(PowerCommand::Answered { names }).unwrap();
     assert_eq!(fenced_at_s(leader), Some(300));
+}
+
+#[test]
+fn a_node_that_has_answered_keeps_its_grace_after_a_cold_start() {
+    let leader = Leader::with_lost_nodes();
+    // n1 joined at the time 0.
+    for (uptimes_ms, wall_ms, is_excused) in [
+        ([1_000, 299_999], 900_000, true),
+        ([1_000, 300_000], 900_000, false),
+        ([1_000, 60_000], 30_000, false),
+        ([1_000, 60_000], -900_000, true),
+    ] {
+        let mut observations = Observations::new();
+        for (agent_ms, id) in uptimes_ms.into_iter().zip(1..) {
+            let mut seen = Observation::default();
+            seen.up.agent_ms = agent_ms;
+            observations.insert(id, (seen.into(), 0));
+        }
+        let view = leader.view();
+        let excuse = view.excuse_of_cold_start("n1", &observations, wall_ms);
+        assert_eq!(excuse.is_some(), is_excused, "{uptimes_ms:?} {wall_ms}");
+    }
 }
 
 #[test]

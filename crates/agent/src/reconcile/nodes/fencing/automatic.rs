@@ -42,7 +42,11 @@ pub(crate) fn verdict(member: &Member, spec: &ClusterSpec, name: &str, leases: &
     let obstacle = with_cluster_cx(member, CONTEXT, |cx| obstacle(cx, name));
     let obstacle = obstacle.unwrap_or_else(|error| Some(error.cause));
     let obstacle = obstacle.or_else(|| member.paused_until_ms().map(|_| PAUSED.to_owned()));
-    with_view(member, spec, |view| view.automatic(name, leases, obstacle))
+    let health = member.health.current();
+    with_view(member, spec, |view| {
+        let starting = view.excuse_of_cold_start(name, &health.observations, time::wall_ms());
+        view.automatic(name, leases, obstacle.or(starting))
+    })
 }
 
 /// Whether the last attempt to power off the node has failed.
