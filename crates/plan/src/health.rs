@@ -179,7 +179,10 @@ impl Assessor {
                 found.insert(*id, findings::gradual(overload, false));
             }
         }
-        self.overloaded.update(found, now_ms)
+        let mut marks = self.overloaded.update(found, now_ms);
+        // A relapse extends the excuse above, but is no reason to report an overload for minutes after its end.
+        marks.retain(|id, _| !self.overloaded.is_held_by_relapses(id, now_ms));
+        marks
     }
 
     /// If too many hosts look bad, those whose fault has ended are let go. If that is not enough, the measurement is in doubt, and

@@ -118,6 +118,12 @@ impl<K: Ord + Copy, T: Clone> Marks<K, T> {
             .collect()
     }
 
+    /// Whether the mark of a first fault would have ended by now.
+    pub(super) fn is_held_by_relapses(&self, key: &K, now_ms: u64) -> bool {
+        let known = self.confirmed.get(key);
+        known.is_some_and(|known| now_ms.saturating_sub(known.last_ms) >= RECOVERY_MS)
+    }
+
     pub(super) fn pending(&self) -> &BTreeSet<K> {
         &self.pending
     }
