@@ -68,7 +68,7 @@ items:
     kind: PersistentVolumeClaim
     metadata: {name: data}
     spec: {storageClassName: san, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
-  - {apiVersion: v1, kind: Service, metadata: {name: db}, spec: {clusterIP: None, selector: {app: db}, ports: [{port: 5432}]}}
+  - {apiVersion: v1, kind: Service, metadata: {name: db}, spec: {clusterIP: None, selector: {peer: db}, ports: [{port: 5432}]}}
   - {apiVersion: v1, kind: Service, metadata: {name: sql}, spec: {type: NodePort, selector: {app: db}, ports: [{port: 5432, nodePort: 30432}]}}
   - apiVersion: apps/v1
     kind: StatefulSet

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::Duration;
 
-use khactl_tests::{Cluster, Fencing, SetOnDrop, built_bundle, repository, until};
+use khactl_tests::{Cluster, Fencing, SOON, SetOnDrop, built_bundle, repository, until};
 
 use self::database::Database;
 use super::{NODES, ROLLING, await_no_operation, kubectl};
@@ -118,8 +118,10 @@ fn one_machine_dies_in_a_power_cut(
 
     let script = documented("A machine does not return").replace("n1", &format!("{dead} --yes"));
     cluster.sh("cp1", &script);
-    let left = kubectl(cluster, "get nodes -o name");
-    assert_eq!(left, format!("node/cp1\nnode/{survivor}"));
+    until("the leader has deleted the Node", SOON, || {
+        let left = kubectl(cluster, "get nodes -o name");
+        (left == format!("node/cp1\nnode/{survivor}")).then_some(())
+    });
     assert_eq!(fencing.bmc(survivor).requests().unwrap(), before);
     database.assert_intact("the removal");
 }

@@ -68,6 +68,10 @@ fn deploy_web(cluster: &Cluster) -> Ipv4Addr {
 
 /// `lose` cuts the power of the node of db-0, which has the address `pod`, and returns when the database answers again.
 pub(super) fn print_recovery_times(cluster: &Cluster, pod: Ipv4Addr, lose: impl FnOnce()) {
+    // khactl leaves a Service its last ready Pod until the fence, so this one gets the Pods of cp1 too.
+    for pods in ["db-0", "--field-selector=spec.nodeName=cp1"] {
+        cluster.kubectl_until(&["label", "--overwrite", "pod", pods, "peer=db"], SOON);
+    }
     cluster.in_client_pod("cp1", || {
         until("DNS has db-0", SOON, || is_in_dns(pod)?.then_some(()));
     });
@@ -108,5 +112,5 @@ fn is_in_dns(pod: Ipv4Addr) -> Option<bool> {
     socket.send_to(QUERY, "10.96.0.10:53").ok()?;
     let mut answer = [0; 512];
     let length = socket.recv(&mut answer).ok()?;
-    Some(answer[..length].ends_with(&pod.octets()))
+    Some(answer[..length].windows(4).any(|part| part == pod.octets()))
 }
