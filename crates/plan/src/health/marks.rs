@@ -172,6 +172,19 @@ mod tests {
     }
 
     #[test]
+    fn the_extension_for_a_relapse_can_be_told_apart() {
+        let mut marks = Marks::default();
+        for s in 0..105 {
+            let finding = crate::health::findings::gradual((), false);
+            let found = (s % 100 < 5).then_some((1, finding));
+            marks.update(found.into_iter().collect(), s * 1_000);
+        }
+        assert!(marks.marks(119_000).contains_key(&1));
+        assert!(!marks.is_held_by_relapses(&1, 118_000));
+        assert!(marks.is_held_by_relapses(&1, 119_000));
+    }
+
+    #[test]
     fn recovery_doubles_with_each_relapse() {
         let expected: Vec<u64> = (4..19).chain(104..134).chain(204..264).collect();
         assert_eq!(marked(|s| s % 100 < 5, |_| false), expected);

@@ -56,9 +56,8 @@ pub fn check(version: KubernetesVersion, wall_ms: i64) -> Vec<Finding> {
 /// Not among the status's problems, because those raise alerts and nothing has failed.
 pub fn advisory(version: KubernetesVersion, wall_ms: i64) -> Option<Problem> {
     let text = end_of_life(version, wall_ms)?;
-    // An upgrade that also changes etcd's minor version cannot be rolled back.
     let upgrade = format!(
-        "create and import a bundle of v1.{}, with the newest patch of the cluster's etcd as `--etcd`, then run `khactl upgrade plan` with it",
+        "run `khactl upgrade plan --kubernetes v1.{}`",
         version.minor + 1
     );
     Some(Problem {
@@ -117,7 +116,7 @@ mod tests {
             assert!(
                 found
                     .advice
-                    .starts_with("create and import a bundle of v1.35")
+                    .starts_with("run `khactl upgrade plan --kubernetes v1.35`")
             );
         }
         assert!(at(9000).unwrap().advice.contains("a newer khactl"));

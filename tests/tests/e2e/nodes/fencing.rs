@@ -191,7 +191,9 @@ fn remove_fences_first(
     );
     fencing.check_switched_off(&old.node)?;
     let new = writer.await_replacement(&old)?;
-    ensure!(kubectl(cluster, "get nodes -o name") == format!("node/{}", new.node));
+    until("the leader has deleted the Node", SOON, || {
+        (kubectl(cluster, "get nodes -o name") == format!("node/{}", new.node)).then_some(())
+    });
     cluster.step(&format!("{} was fenced and removed", old.node));
     writer.check()
 }
