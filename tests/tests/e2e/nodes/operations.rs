@@ -29,10 +29,8 @@ pub(super) fn a_node_reboots_if_required(cluster: &Cluster) {
     cluster.await_node("n2", "requires a reboot", |node| node.reboot_required);
     // At least one of the two has to ask another host, the leader.
     for host in ["cp1", "cp2"] {
-        let plan = cluster
-            .khactl(host, &["reboot", "--all", "--if-required", "--dry-run"])
-            .ok();
-        assert!(plan.contains("in this order: n2\n"), "{plan}");
+        let plan = cluster.khactl_json(host, &["reboot", "--all", "--if-required", "--dry-run"]);
+        assert_eq!(plan["hosts"], serde_json::json!(["n2"]), "{plan}");
     }
     assert!(rebooted(cluster, &before).is_empty());
     khactl(cluster, "reboot --all --if-required").ok();
