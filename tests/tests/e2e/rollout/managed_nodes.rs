@@ -131,6 +131,10 @@ fn a_plain_reboot_is_not_fenced(hosts: &Hosts) {
     hosts.sh(NODE, "systemctl stop uplink").ok();
     until("the same cut without a reboot is fenced", FIRMWARE, fence);
     connect();
+    // Later boots end the cut themselves.
+    hosts
+        .sh(NODE, "systemctl add-wants multi-user.target uplink.service")
+        .ok();
 }
 
 fn both_units_can_reboot_their_host(hosts: &Hosts) {
