@@ -102,3 +102,13 @@
         group: vagrant
         mode: "0600"
       no_log: true
+
+    - name: Provide the released failover-demo command
+      ansible.builtin.copy:
+        content: |
+          #!/bin/sh
+          exec khactl check --watch --kubeconfig /home/vagrant/.kube/config --request-timeout "${1:-300ms}"
+        dest: /usr/local/bin/failover-demo
+        owner: root
+        group: root
+        mode: "0755"
