@@ -182,7 +182,7 @@ fn schema_defaults_match_the_parser() {
     let schema = json_schema();
     // These defaults apply only to sections that are present.
     let mut text = minimal_spec();
-    text["spec"]["addons"] = json!({"coredns": {}, "kubeProxy": {}, "metricsServer": {}});
+    text["spec"]["addons"] = json!({"coredns": {}, "kubeProxy": {}, "metricsServer": {}, "localStorage": {}, "networkPolicy": {}});
     text["spec"]["vip"]["onAcquire"] = json!({"command": ["/bin/true"]});
     text["spec"]["nodes"] = json!({"bundle": "/nodes", "fencing": {"command": ["/bin/true"]}});
     text["spec"]["backup"] =

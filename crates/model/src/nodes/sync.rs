@@ -183,6 +183,9 @@ pub struct NetworkConfig {
     /// `spec.nodes.vxlanPort`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vxlan_port: Option<u16>,
+    /// Whether `spec.addons.networkPolicy` is enabled. Once it no longer is, the node deletes the add-on's rules.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub network_policy: bool,
     /// The lost nodes to whose Pods the open connections are reset.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<Peer>,

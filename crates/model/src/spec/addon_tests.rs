@@ -208,7 +208,7 @@ fn a_restore_keeps_the_backups_metrics_server_unless_its_file_has_one() {
     };
     let backup = spec("{metricsServer: {replicas: 3}}");
     let replicas = |file: &str| {
-        let restored = spec(file).with_metrics_server_of(&backup);
+        let restored = spec(file).with_addons_of(&backup);
         restored.addons.metrics_server.as_ref().unwrap().replicas
     };
     assert_eq!(replicas("{}"), 3);
@@ -235,5 +235,31 @@ fn an_invisible_character_is_named_where_it_causes_an_error() {
             shown.contains(&format!("line {line} has a no-break space (U+00A0)")),
             "{shown}"
         );
+    }
+}
+
+#[test]
+fn policies_need_the_builtin_network_and_survive_a_restore() {
+    let parse = |network: &str, addons: &str| {
+        ClusterSpec::parse(&format!(
+            "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  vip: {{addresses: [10.0.0.100/24]}}\n  \
+             controlPlane: {{kubernetesVersion: v1.34.3, bundle: /b}}\n  nodes: {{bundle: /n, network: {network}}}\n  addons: {{{addons}}}\n"
+        ))
+    };
+    let both = "localStorage: {helperImage: 'own:1'}, networkPolicy: {}";
+    assert!(parse("none", both).is_err());
+    let backup = parse("builtin", both).unwrap();
+    assert_eq!(
+        ClusterSpec::parse_stored(&backup.to_yaml()).unwrap().addons,
+        backup.addons
+    );
+    for (network, addons, enforces) in [
+        ("builtin", "", true),
+        ("builtin", "networkPolicy: {enabled: false}", false),
+        ("none", "", false),
+    ] {
+        let restored = parse(network, addons).unwrap().with_addons_of(&backup);
+        assert_eq!(restored.addons.has_network_policy(), enforces);
+        assert!(restored.addons.has_local_storage());
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::pod_settings::{self, Resources, Toleration};
 use super::problem::Code;
-use super::{KubernetesVersion, scalars};
+use super::{ClusterSpec, KubernetesVersion, PodNetwork, scalars};
 use crate::releases::Minor;
 
 /// Where the Kubernetes project publishes its images.
@@ -36,6 +36,12 @@ pub struct AddonsSpec {
     /// The metrics API for `kubectl top` and autoscaling. It is installed if this section is present. Requires feature level 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics_server: Option<MetricsServerSpec>,
+    /// A StorageClass whose volumes are directories on the nodes. It is installed if this section is present. Requires feature level 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub local_storage: Option<LocalStorageSpec>,
+    /// Enforces NetworkPolicies on the built-in network. It is installed if this section is present. Requires feature level 4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network_policy: Option<NetworkPolicySpec>,
     /// Settings for the kubelets that join with a worker token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubelet: Option<KubeletSpec>,
@@ -137,6 +143,55 @@ pub struct MetricsServerSpec {
     pub node_selector: BTreeMap<String, String>,
 }
 
+/// `spec.addons.localStorage`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
+pub struct LocalStorageSpec {
+    /// Set to false to remove the add-on. Existing volumes keep their data.
+    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
+    pub enabled: bool,
+    /// Whether the class is the default one while no other class is.
+    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
+    pub default_class: bool,
+    /// The complete name of local-path-provisioner's image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(example = &"docker.io/rancher/local-path-provisioner:v0.0.37"))]
+    pub image: Option<String>,
+    /// The complete name of the BusyBox image that creates and deletes the directories.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(example = &"docker.io/library/busybox:1.37.0"))]
+    pub helper_image: Option<String>,
+    /// The provisioner's requests and limits, instead of requests for `10m` CPU and `32Mi` memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
+    /// The provisioner's tolerations, instead of those for `CriticalAddonsOnly` and the control-plane taint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tolerations: Option<Vec<Toleration>>,
+    /// Labels that the provisioner's node must have, in addition to `kubernetes.io/os: linux`. Volumes can be on any node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_selector: BTreeMap<String, String>,
+}
+
+/// `spec.addons.networkPolicy`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
+pub struct NetworkPolicySpec {
+    /// Set to false to remove the add-on and its firewall rules.
+    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
+    pub enabled: bool,
+    /// The complete name of kube-router's image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(example = &"docker.io/cloudnativelabs/kube-router:v2.11.1"))]
+    pub image: Option<String>,
+    /// The container's requests and limits. By default it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
+}
+
 /// `spec.addons.kubelet`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -153,6 +208,20 @@ impl AddonsSpec {
         *self == Self::default()
     }
 
+    /// Whether `localStorage` is present and enabled.
+    pub fn has_local_storage(&self) -> bool {
+        self.local_storage
+            .as_ref()
+            .is_some_and(|addon| addon.enabled)
+    }
+
+    /// Whether `networkPolicy` is present and enabled.
+    pub fn has_network_policy(&self) -> bool {
+        self.network_policy
+            .as_ref()
+            .is_some_and(|addon| addon.enabled)
+    }
+
     /// Where images are pulled from.
     pub fn repository(&self) -> &str {
         self.image_repository.as_deref().unwrap_or(IMAGE_REPOSITORY)
@@ -166,6 +235,8 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> AddonsSpec {
         "coredns",
         "kubeProxy",
         "metricsServer",
+        "localStorage",
+        "networkPolicy",
         "kubelet",
     ];
     let addons = r.section(spec, "addons", &known);
@@ -216,6 +287,8 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> AddonsSpec {
         coredns: addons.names("coredns").then_some(coredns),
         kube_proxy: addons.names("kubeProxy").then_some(kube_proxy),
         metrics_server: metrics_server(r, &addons),
+        local_storage: local_storage(r, &addons),
+        network_policy: network_policy(r, &addons),
         kubelet: (!config.is_empty()).then_some(KubeletSpec { config }),
     }
 }
@@ -240,6 +313,52 @@ fn metrics_server(r: &mut Reader, addons: &Fields<'_>) -> Option<MetricsServerSp
         node_selector: pod_settings::node_selector(r, &section),
     };
     addons.names("metricsServer").then_some(addon)
+}
+
+fn local_storage(r: &mut Reader, addons: &Fields<'_>) -> Option<LocalStorageSpec> {
+    let known = [
+        "enabled",
+        "defaultClass",
+        "image",
+        "helperImage",
+        "resources",
+        "tolerations",
+        "nodeSelector",
+    ];
+    let section = r.section(addons, "localStorage", &known);
+    let addon = LocalStorageSpec {
+        enabled: r.value(&section, "enabled", true, scalars::flag),
+        default_class: r.value(&section, "defaultClass", true, scalars::flag),
+        image: r.optional(&section, "image", image),
+        helper_image: r.optional(&section, "helperImage", image),
+        resources: pod_settings::resources(r, &section),
+        tolerations: pod_settings::tolerations(r, &section),
+        node_selector: pod_settings::node_selector(r, &section),
+    };
+    addons.names("localStorage").then_some(addon)
+}
+
+fn network_policy(r: &mut Reader, addons: &Fields<'_>) -> Option<NetworkPolicySpec> {
+    let known = ["enabled", "image", "resources"];
+    let section = r.section(addons, "networkPolicy", &known);
+    let addon = NetworkPolicySpec {
+        enabled: r.value(&section, "enabled", true, scalars::flag),
+        image: r.optional(&section, "image", image),
+        resources: pod_settings::resources(r, &section),
+    };
+    addons.names("networkPolicy").then_some(addon)
+}
+
+pub(super) fn validate(spec: &ClusterSpec, r: &mut Reader) {
+    let network = spec.nodes.as_ref().map(|nodes| nodes.network);
+    if spec.addons.has_network_policy() && network != Some(PodNetwork::Builtin) {
+        r.problem(
+            "spec.addons.networkPolicy",
+            Code::Exclusive,
+            "it is enabled, but the cluster does not have the built-in network of spec.nodes",
+            "Remove it, and let your network plug-in enforce the policies.",
+        );
+    }
 }
 
 pub(super) fn config(r: &mut Reader, section: &Fields<'_>) -> Map<String, Value> {

@@ -73,7 +73,8 @@ mod tests;
 mod workload_tests;
 
 pub use addons::{
-    AddonsSpec, CorednsSpec, IMAGE_REPOSITORY, KubeProxySpec, KubeletSpec, MetricsServerSpec,
+    AddonsSpec, CorednsSpec, IMAGE_REPOSITORY, KubeProxySpec, KubeletSpec, LocalStorageSpec,
+    MetricsServerSpec, NetworkPolicySpec,
 };
 pub use address_prefix::{AddressPrefix, KnownNetworks, NotAnAddressPrefix};
 pub use authentication::{AuthenticationSpec, OidcIssuer};

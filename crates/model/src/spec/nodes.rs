@@ -101,7 +101,7 @@ pub enum ControlPlaneNodes {
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum PodNetwork {
-    /// A VXLAN overlay, which enforces no NetworkPolicy.
+    /// A VXLAN overlay, which enforces NetworkPolicies only with `addons.networkPolicy`.
     Builtin,
     /// You install a network plug-in.
     None,

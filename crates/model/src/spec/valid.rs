@@ -41,6 +41,7 @@ impl ClusterSpec {
         let reader = &mut read.reader;
         validation::validate(&read.spec, reader);
         component_config::validate(&read.spec, reader);
+        super::addons::validate(&read.spec, reader);
         if !reader.problems.is_empty()
             && let Some(problem) = pasted::kubeadm_configuration(text)
         {
@@ -168,12 +169,21 @@ impl ValidSpec {
         self
     }
 
-    /// The same with the `addons.metricsServer` of `earlier`, if it has nodes and no such section of its own.
+    /// The same with the `metricsServer`, `localStorage` and `networkPolicy` of `earlier`, if it has nodes and no such section of its own.
     #[must_use]
-    pub fn with_metrics_server_of(mut self, earlier: &ClusterSpec) -> Self {
-        let own = &mut self.spec.addons.metrics_server;
-        if self.spec.nodes.is_some() && own.is_none() {
-            own.clone_from(&earlier.addons.metrics_server);
+    pub fn with_addons_of(mut self, earlier: &ClusterSpec) -> Self {
+        let Some(network) = self.spec.nodes.as_ref().map(|nodes| nodes.network) else {
+            return self;
+        };
+        let (own, earlier) = (&mut self.spec.addons, &earlier.addons);
+        if own.metrics_server.is_none() {
+            own.metrics_server.clone_from(&earlier.metrics_server);
+        }
+        if own.local_storage.is_none() {
+            own.local_storage.clone_from(&earlier.local_storage);
+        }
+        if own.network_policy.is_none() && network == super::PodNetwork::Builtin {
+            own.network_policy.clone_from(&earlier.network_policy);
         }
         self
     }

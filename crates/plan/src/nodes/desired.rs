@@ -118,6 +118,7 @@ impl Common {
                 slowdown: (slowdown > 1).then_some(slowdown),
                 mtu: spec.nodes.as_ref().and_then(|nodes| nodes.mtu),
                 vxlan_port: spec.nodes.as_ref().and_then(|nodes| nodes.vxlan_port),
+                network_policy: spec.addons.has_network_policy(),
             }),
             last_restore: state.nodes.last_restore,
             unsettled_restore: state.unsettled_restore_name(),

@@ -458,7 +458,7 @@ fn spec_of<'a>(
     // A file that was generated for the restore cannot know this setting, and a change of it would drain every node.
     let spec = match state.readable_spec() {
         Some(earlier) => spec
-            .with_metrics_server_of(&earlier)
+            .with_addons_of(&earlier)
             .with_coredns_version_of(&earlier)
             .with_protection_of(&earlier),
         None => spec,

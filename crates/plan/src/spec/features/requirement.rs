@@ -222,6 +222,8 @@ mod tests {
             (4, "spec.nodes.pools.gpu.containerd.runtimes.a.newField"),
             (4, "spec.nodes.registries.quay.newField"),
             (4, "spec.vip.newField"),
+            (4, "spec.addons.localStorage"),
+            (4, "spec.addons.networkPolicy"),
             (4, "spec.nodes.fencing.powerOnCommand"),
             (4, "spec.network.podCidr.v4"),
             (4, "spec.backup.targets.config.newField"),
