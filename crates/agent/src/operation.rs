@@ -13,6 +13,7 @@ pub(crate) mod import;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod leave;
+mod local_volumes;
 pub(crate) mod maintenance;
 pub(crate) mod manifests;
 mod pod_forecast;

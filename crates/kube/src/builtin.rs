@@ -5,7 +5,9 @@ mod coredns;
 pub mod imported;
 mod kube_proxy;
 mod kubeadm;
+mod local_storage;
 mod metrics_server;
+mod network_policy;
 pub mod pod_range;
 pub mod stored;
 
@@ -15,7 +17,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use khactl_model::manifests::{Manifests, ObjectRef, RESERVED_PREFIX};
-use khactl_model::spec::{ClusterSpec, KubernetesVersion, Resources, Toleration};
+use khactl_model::spec::{ClusterSpec, IMAGE_REPOSITORY, KubernetesVersion, Resources, Toleration};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
@@ -33,6 +35,10 @@ pub const KUBE_PROXY: &str = "khactl-kube-proxy";
 pub const METRICS_SERVER: &str = "khactl-metrics-server";
 /// The APIService of [`METRICS_SERVER`].
 pub const METRICS_API: &str = "khactl-metrics-api";
+/// `spec.addons.localStorage`. Its objects have this name too, apart from the class.
+pub const LOCAL_STORAGE: &str = "khactl-local-storage";
+/// `spec.addons.networkPolicy`. Its objects have this name too.
+pub const NETWORK_POLICY: &str = "khactl-network-policy";
 
 const SYSTEM: &str = "kube-system";
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -82,10 +88,31 @@ pub fn render(
 
 /// The images of the enabled add-ons.
 pub fn images(spec: &ClusterSpec) -> Vec<String> {
-    [COREDNS, KUBE_PROXY, METRICS_SERVER]
-        .into_iter()
-        .filter_map(|name| image_of(&addon_objects(name, spec)))
-        .collect()
+    let storage = spec
+        .addons
+        .local_storage
+        .as_ref()
+        .filter(|addon| addon.enabled);
+    [
+        COREDNS,
+        KUBE_PROXY,
+        METRICS_SERVER,
+        NETWORK_POLICY,
+        LOCAL_STORAGE,
+    ]
+    .into_iter()
+    .filter_map(|name| image_of(&addon_objects(name, spec)))
+    .chain(storage.map(|addon| local_storage::helper_image(spec, addon)))
+    .collect()
+}
+
+/// An image from Docker Hub, unless the spec names its own or a mirror.
+fn hub_image(spec: &ClusterSpec, own: Option<&str>, publisher: &str, image: &str) -> String {
+    match (own, spec.addons.repository()) {
+        (Some(own), _) => own.to_owned(),
+        (None, IMAGE_REPOSITORY) => format!("docker.io/{publisher}/{image}"),
+        (None, mirror) => format!("{mirror}/{image}"),
+    }
 }
 
 /// The objects of an add-on in a cluster without Nodes.
@@ -119,6 +146,8 @@ fn objects_of(name: &str, inputs: &Inputs<'_>) -> Vec<Value> {
     }
     match (name, &addons.coredns, &addons.kube_proxy) {
         (KUBEADM, ..) => kubeadm::objects(inputs, version),
+        (LOCAL_STORAGE, ..) => local_storage::objects(inputs.spec),
+        (NETWORK_POLICY, ..) => network_policy::objects(inputs.spec),
         (COREDNS, Some(addon), _) if addon.enabled => coredns::objects(inputs, addon, version),
         (KUBE_PROXY, _, Some(addon)) if addon.enabled => {
             kube_proxy::objects(inputs.spec, addon, version)

@@ -14,7 +14,7 @@ use crate::node::{node_path, pods_path};
 use crate::{Api, ApiError};
 
 /// It makes the controller manager detach volumes without waiting for the kubelet.
-const TAINT: &str = "node.kubernetes.io/out-of-service";
+pub(crate) const TAINT: &str = "node.kubernetes.io/out-of-service";
 /// The value that tells khactl's taint from an administrator's.
 const TAINT_VALUE: &str = "khactl";
 const EFFECT: &str = "NoExecute";

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use crate::{Api, ApiError};
 use backend::{Backend, Target};
 
+pub(crate) use advice::how_to_add;
 pub use advice::{
     hosts_without_node, ignored_policies, no_addons, node_restriction_dropped, routes_to_endpoints,
 };
@@ -159,7 +160,7 @@ fn unreachable(host: &str, backend: &Backend, address: SocketAddr, why: &str) ->
         backend.user
     );
     let advice = format!(
-        "with spec.nodes, check the node problems of {host}, kube-proxy, and that no firewall blocks the pod network (8472/udp for the built-in one). Otherwise make {host} a node: run the command from `khactl token create --role worker` there with `--node-name {host}`, and with the kubelet's --node-ip and --register-with-taints=node-role.kubernetes.io/control-plane:NoSchedule set. If it is one, check kube-proxy and the network plug-in there. docs/getting-started/workers.md has an alternative"
+        "with spec.nodes, check the node problems of {host}, kube-proxy, and that no NetworkPolicy or firewall blocks the pod network (8472/udp for the built-in one). Otherwise make {host} a node: run the command from `khactl token create --role worker` there with `--node-name {host}`, and with the kubelet's --node-ip and --register-with-taints=node-role.kubernetes.io/control-plane:NoSchedule set. If it is one, check kube-proxy and the network plug-in there. docs/getting-started/workers.md has an alternative"
     );
     Problem {
         subject: format!("Service {service}:{}", backend.port),

@@ -25,6 +25,7 @@ pub mod reconcile;
 pub mod removed_nodes;
 pub mod rotation;
 pub mod serving;
+pub mod storage;
 pub mod token;
 pub mod volumes;
 

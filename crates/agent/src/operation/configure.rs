@@ -350,6 +350,8 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
         let addons = &spec.addons;
         [
             addons.coredns.as_ref().is_some_and(|addon| addon.enabled),
+            addons.has_local_storage(),
+            addons.has_network_policy(),
             addons
                 .metrics_server
                 .as_ref()
@@ -367,6 +369,11 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
     let deleted = turned_off.then(|| {
         "an add-on is turned off: the objects that khactl created for it are deleted".to_owned()
     });
+    let policies = match [present, next].map(|spec| spec.addons.has_network_policy()) {
+        [false, true] => Some("every existing NetworkPolicy takes effect".to_owned()),
+        [true, false] => Some("NetworkPolicies are no longer enforced".to_owned()),
+        _ => None,
+    };
     let sans = |spec: &ValidSpec| spec.control_plane.api_server.extra_sans.clone();
     let mut removed = sans(present);
     removed.retain(|name| !sans(next).contains(name));
@@ -381,9 +388,11 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
         "with anonymous-auth=false, kubeadm nodes join with `kubeadm join --discovery-file`, and the health checks of an external load balancer \
          need a client certificate or must use TCP".to_owned()
     });
-    [dropped, moved, kubelet, deleted, removed, anonymous]
-        .into_iter()
-        .flatten()
+    [
+        dropped, moved, kubelet, deleted, policies, removed, anonymous,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn unused_weights(next: &ValidSpec) -> Option<String> {

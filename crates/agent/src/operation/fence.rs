@@ -13,7 +13,7 @@ use khactl_sys::clock::boottime;
 use std::time::Duration;
 
 use super::progress::{Progress, StepDeadline};
-use super::{LOG_TIMEOUT, ProgressSender, caught_up, no_host, on_leader};
+use super::{LOG_TIMEOUT, ProgressSender, caught_up, local_volumes, no_host, on_leader};
 use crate::error::AgentError;
 use crate::nodes::fence_command::{CHECK_CONTEXT, Job};
 use crate::pki::api_client::api;
@@ -54,6 +54,7 @@ pub(crate) async fn run(
             outcome => break outcome.map(drop)?,
         }
     }
+    local_volumes::warn(member, name, "fence", &progress).await;
     progress.finish("fence").await;
     await_deleted(member, name, &progress).await?;
     let text = format!(

@@ -1,7 +1,7 @@
-//! The codes of the metrics-server add-on and of `khactl kubectl`.
+//! The codes of the optional add-ons and of `khactl kubectl`.
 
 sections! {
-    "KHA486x: metrics-server and kubectl",
+    "KHA486x: add-ons and kubectl",
     "" {
         NO_METRICS_SERVER = "KHA4860",
             "Advisory: the cluster has `spec.nodes` and no metrics-server, so `kubectl top` and autoscaling do not work.",
@@ -12,6 +12,18 @@ sections! {
         METRICS_API_HAS_OTHER_OWNER = "KHA4862",
             "Advisory: the metrics-server add-on is not installed, because the cluster has another one.",
             "Delete the other one, or disable the add-on.";
+        CLAIM_WITHOUT_CLASS = "KHA4863",
+            "Advisory: a PersistentVolumeClaim is Pending, and no StorageClass can serve it.",
+            "Add [`localStorage: {}`](operating/storage.md) to `spec.addons`, install a storage driver, or create the claim again with a class that fits.";
+        VOLUMES_STRANDED = "KHA4864",
+            "Advisory: claims have their volumes on the disk of a node that is fenced or removed, so their Pods cannot start.",
+            "Bring the node back, or [give up the data](operating/storage.md#when-a-node-is-away).";
+        CHECK_VOLUME_FAILED = "KHA4865",
+            "`khactl check` got no volume for its claim, or cannot write to it.",
+            "Read the log of the [provisioner](operating/storage.md#if-a-claim-stays-pending) or of your storage driver.";
+        CHECK_POLICY_FAILED = "KHA4866",
+            "A NetworkPolicy of `khactl check` does not block a connection, or does not allow it again.",
+            "Read the log of [the add-on's Pod](operating/network-policy.md#if-a-policy-has-no-effect) on that node.";
         KUBECTL_NEEDS_MEMBER = "KHA4870",
             "`khactl kubectl` was run on a host that is not a member, such as a node, or with `--endpoint`.",
             "Run it on a control-plane host, or use your own kubectl with `khactl kubeconfig`.";

@@ -29,8 +29,8 @@ sections! {
              joined, undo that join, disable its kubelet and containerd, and join it with a token from `khactl token create --role node`. \
              If khactl runs the Node, reboot it, so that it registers again.";
         NODE_STATUS_POLICY_IGNORED = "KHA4508",
-            "Advisory: a NetworkPolicy exists, but the built-in network enforces none.",
-            "Do not rely on it for isolation. That takes a cluster with `network: none`, and a plug-in such as Calico or Cilium.";
+            "Advisory: a NetworkPolicy exists, but the built-in network enforces none without its add-on.",
+            "Add [`networkPolicy: {}`](operating/network-policy.md) to `spec.addons`. Until then, do not rely on the policy for isolation.";
         NODE_STATUS_MAINTENANCE = "KHA4509",
             "Advisory: hosts are in maintenance. Their problems raise no alerts.",
             "Run `khactl maintenance end HOST` when the work is done.";

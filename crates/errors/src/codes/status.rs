@@ -133,7 +133,7 @@ sections! {
             "Start its Pods, or delete the webhook configuration.";
         SERVICE_UNREACHABLE = "KHA3202",
             "A host cannot connect to the Service of a webhook or an APIService.",
-            "With `spec.nodes`, see the host's other problems, and check that no firewall blocks the pod network. Otherwise \
+            "With `spec.nodes`, see the host's other problems, and check that no NetworkPolicy or firewall blocks the pod network. Otherwise \
              [make the host a node](getting-started/workers.md#api-servers-must-reach-pods). If it is one, check kube-proxy and the network plug-in \
              there.";
         OBJECT_NOT_APPLIED = "KHA3203",

@@ -3,7 +3,9 @@
 use khactl_model::spec::ClusterSpec;
 use serde_json::Value;
 
-use super::{COREDNS, KUBE_PROXY, METRICS_SERVER, addon_objects, image_of};
+use super::{
+    COREDNS, KUBE_PROXY, LOCAL_STORAGE, METRICS_SERVER, NETWORK_POLICY, addon_objects, image_of,
+};
 
 /// What kube-proxy uses on Linux when its configuration names no mode. Kubernetes is going to change that default.
 const PROXY_MODE: &str = "iptables";
@@ -21,6 +23,8 @@ pub fn keep_image(name: &str, spec: &mut ClusterSpec, stored: &[Value]) {
         COREDNS => addons.coredns.as_mut().map(|addon| &mut addon.image),
         KUBE_PROXY => addons.kube_proxy.as_mut().map(|addon| &mut addon.image),
         METRICS_SERVER => addons.metrics_server.as_mut().map(|addon| &mut addon.image),
+        LOCAL_STORAGE => addons.local_storage.as_mut().map(|addon| &mut addon.image),
+        NETWORK_POLICY => addons.network_policy.as_mut().map(|addon| &mut addon.image),
         _ => None,
     };
     if let Some(image) = image {

@@ -47,12 +47,27 @@ pub fn hosts_without_node<'a>(
         .collect()
 }
 
-/// The advisory for NetworkPolicies on the built-in network.
-pub async fn ignored_policies(api: &Api, spec: &ClusterSpec) -> Result<Vec<Problem>, ApiError> {
-    if spec
-        .nodes
-        .as_ref()
-        .is_none_or(|nodes| nodes.network != PodNetwork::Builtin)
+/// The steps that turn on an add-on of feature level 4.
+pub(crate) fn how_to_add(addon: &str, level: u32) -> String {
+    let first = if level < 4 {
+        "run `khactl upgrade features`, then "
+    } else {
+        ""
+    };
+    format!("{first}set `{addon}: {{}}` under spec.addons, and run `khactl config apply`")
+}
+
+/// The advisory for NetworkPolicies on the built-in network without the add-on.
+pub async fn ignored_policies(
+    api: &Api,
+    spec: &ClusterSpec,
+    level: u32,
+) -> Result<Vec<Problem>, ApiError> {
+    if spec.addons.has_network_policy()
+        || spec
+            .nodes
+            .as_ref()
+            .is_none_or(|nodes| nodes.network != PodNetwork::Builtin)
     {
         return Ok(Vec::new());
     }
@@ -65,14 +80,14 @@ pub async fn ignored_policies(api: &Api, spec: &ClusterSpec) -> Result<Vec<Probl
         return Ok(Vec::new());
     };
     let text = format!(
-        "the NetworkPolicy {namespace}/{name} has no effect: the built-in network enforces none"
+        "the NetworkPolicy {namespace}/{name} has no effect: the built-in network enforces none without its add-on"
     );
-    let advice = "do not rely on it for isolation; that takes a cluster with `network: none` in spec.nodes, and a plug-in such as Calico or Cilium";
+    let add = how_to_add("networkPolicy", level);
     Ok(vec![problem(
         codes::NODE_STATUS_POLICY_IGNORED,
         "",
         text,
-        advice.to_owned(),
+        format!("{add}; every policy in `kubectl get networkpolicies -A` then takes effect"),
     )])
 }
 

@@ -152,12 +152,13 @@ fn a_spec_that_drops_node_restriction_or_lacks_addons_gets_an_advisory() {
 }
 
 #[tokio::test]
-async fn a_network_policy_gets_an_advisory_only_on_the_builtin_network() {
+async fn a_network_policy_gets_an_advisory_only_on_the_builtin_network_without_the_addon() {
     let policy = json!({"metadata": {"namespace": "shop", "name": "deny"}});
-    for (network, items, count) in [
-        ("builtin", json!([policy]), 1),
-        ("builtin", json!([]), 0),
-        ("none", json!([policy]), 0),
+    for (network, enabled, items, count) in [
+        ("builtin", false, json!([policy]), 1),
+        ("builtin", true, json!([policy]), 0),
+        ("builtin", false, json!([]), 0),
+        ("none", false, json!([policy]), 0),
     ] {
         let (api, server) = crate::fake::start();
         server.lock().unwrap().put(
@@ -167,10 +168,12 @@ async fn a_network_policy_gets_an_advisory_only_on_the_builtin_network() {
         let spec = spec(
             "v1.34.3",
             "",
-            &format!("nodes: {{bundle: /n, network: {network}}}"),
+            &format!(
+                "nodes: {{bundle: /n, network: {network}}}\n  addons: {{networkPolicy: {{enabled: {enabled}}}}}"
+            ),
         );
         assert_eq!(
-            codes(ignored_policies(&api, &spec).await),
+            codes(ignored_policies(&api, &spec, 4).await),
             vec!["KHA4508"; count]
         );
     }

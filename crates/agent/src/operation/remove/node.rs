@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::{CONTEXT, pods};
 use crate::error::AgentError;
 use crate::operation::progress::Progress;
-use crate::operation::{LOG_TIMEOUT, applied, fence};
+use crate::operation::{LOG_TIMEOUT, applied, fence, local_volumes};
 use crate::state::member::Member;
 use crate::status::nodes;
 
@@ -34,6 +34,7 @@ pub(super) async fn run(
             .is_some_and(|node| !node.stopping)
     };
     let is_gone = |state: &ClusterState| !state.nodes.records.contains_key(name);
+    local_volumes::warn(member, name, "check", progress).await;
     progress.finish("check").await;
 
     let fenced = Box::pin(fence::before_removal(member, actor, name, progress)).await;

@@ -9,6 +9,7 @@ use super::RemovalRequest;
 use crate::error::AgentError;
 use crate::operation::drain::await_drained;
 use crate::operation::fence;
+use crate::operation::local_volumes;
 use crate::operation::progress::Progress;
 use crate::pki::api_client::api;
 use crate::reconcile::workloads::drains::list_pods;
@@ -28,6 +29,7 @@ impl RemovalRequest {
         actor: &str,
         progress: &Progress<'_>,
     ) -> Result<u64, AgentError> {
+        local_volumes::warn(member, &self.host_name, "check", progress).await;
         let (state, name) = (member.cluster.state(), &self.host_name);
         let runs_pods = state.staying().any(|host| host.name == *name)
             && state

@@ -3,10 +3,11 @@
 use khactl_errors::codes;
 use khactl_kube::builtin::registration::{self, Decision, Observed};
 use khactl_kube::builtin::{
-    COREDNS, Inputs, KUBE_PROXY, KUBEADM, METRICS_API, METRICS_SERVER, render, stored,
+    COREDNS, Inputs, KUBE_PROXY, KUBEADM, LOCAL_STORAGE, METRICS_API, METRICS_SERVER,
+    NETWORK_POLICY, render, stored,
 };
 use khactl_kube::manifest::unpack;
-use khactl_kube::node;
+use khactl_kube::{node, storage};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::Key;
 use khactl_model::status::Problem;
@@ -57,8 +58,16 @@ pub(super) async fn run(member: &Member) {
                 let state = member.cluster.state();
                 registration::decide(&spec, &state.manifests, observed, state.feature_level)
             });
-            let inputs = Some((seen, nodes.map(|count| count.min(2)), decision.clone()));
-            if rendered_from != inputs && store_all(member, &spec, nodes, decision).await {
+            let other_default = Box::pin(has_other_default(member, &spec)).await;
+            let inputs = Some((
+                seen,
+                nodes.map(|count| count.min(2)),
+                decision.clone(),
+                other_default,
+            ));
+            if rendered_from != inputs
+                && store_all(member, &spec, nodes, decision, other_default).await
+            {
                 rendered_from = inputs;
             }
         }
@@ -77,17 +86,28 @@ async fn observe_metrics(member: &Member) -> Option<Observed> {
     registration::observe(&api(member).await.ok()?).await.ok()
 }
 
+/// Whether local storage has to leave the default to another class. `None` while the API does not answer.
+async fn has_other_default(member: &Member, spec: &ClusterSpec) -> Option<bool> {
+    if !spec.addons.has_local_storage() {
+        return Some(false);
+    }
+    let classes = storage::classes(&api(member).await.ok()?).await.ok()?;
+    Some(storage::has_other_default(&classes))
+}
+
 /// Returns whether every set was stored as the spec describes it.
 async fn store_all(
     member: &Member,
     spec: &ClusterSpec,
     nodes: Option<usize>,
     decision: Option<Decision>,
+    other_default: Option<bool>,
 ) -> bool {
     let (mut problems, mut advisories) = (Vec::new(), Vec::new());
     let mut waits = false;
-    let mut names = vec![KUBEADM, KUBE_PROXY, COREDNS];
-    // While the API does not answer, metrics-server stays as it is.
+    let mut names = vec![KUBEADM, KUBE_PROXY, COREDNS, NETWORK_POLICY];
+    // While the API does not answer, local storage and metrics-server stay as they are.
+    names.extend(other_default.map(|_| LOCAL_STORAGE));
     if let Some(decision) = &decision {
         names.extend([METRICS_API, METRICS_SERVER]);
         advisories.extend(decision.advisory.clone());
@@ -101,6 +121,9 @@ async fn store_all(
         let (mut spec, waiting) = adjust(member, name, spec).await;
         if decision.as_ref().is_some_and(|found| found.withholds(name)) {
             spec.addons.metrics_server = None;
+        }
+        if let Some(addon) = &mut spec.addons.local_storage {
+            addon.default_class &= other_default == Some(false);
         }
         waits |= waiting.is_some();
         advisories.extend(waiting);

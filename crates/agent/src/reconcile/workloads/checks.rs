@@ -21,6 +21,8 @@ const APPROVE_INTERVAL: Duration = Duration::from_secs(2);
 const REACH_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval after a failed connection, so that a problem appears and clears quickly.
 const REACH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The API can filter neither claims nor volumes by their state, so each pass lists them all.
+const STORAGE_INTERVAL_MS: u64 = 30_000;
 
 /// A list of all Nodes costs the API servers more in a large cluster.
 pub(super) fn survey_interval(nodes: usize) -> Duration {
@@ -83,6 +85,7 @@ pub(super) async fn survey(member: &Member) {
     let (mut debounce, mut current) = (Debounce::default(), CurrentSpec::default());
     let (mut rollouts, mut stuck) = (Rollouts::default(), Debounce::default());
     let mut unmounted = Debounce::default();
+    let mut storage_due_ms = 0;
     let mut interval = survey_interval(0);
     loop {
         time::pause(interval).await;
@@ -107,7 +110,17 @@ pub(super) async fn survey(member: &Member) {
         let Some(spec) = current.of(&state) else {
             continue;
         };
-        if let Ok(advisories) = health::ignored_policies(&api, &spec).await {
+        let level = state.feature_level;
+        if time::boot_ms() >= storage_due_ms
+            && let Ok(advisories) =
+                Box::pin(khactl_kube::storage::advisories(&api, &spec, level, &nodes)).await
+        {
+            storage_due_ms = time::boot_ms() + STORAGE_INTERVAL_MS;
+            member.workloads.leader.send_modify(|view| {
+                view.advisories.insert("storage", advisories);
+            });
+        }
+        if let Ok(advisories) = health::ignored_policies(&api, &spec, level).await {
             member.workloads.leader.send_modify(|view| {
                 view.advisories.insert("policies", advisories);
             });

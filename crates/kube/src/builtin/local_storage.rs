@@ -1,0 +1,182 @@
+//! local-path-provisioner and its StorageClass. No name is upstream's, so an operator's own copy can run beside it.
+
+use khactl_model::spec::{ClusterSpec, LocalStorageSpec};
+use serde_json::{Value, json};
+
+use super::{
+    CONFIG_HASH, LOCAL_STORAGE as NAME, SYSTEM, binding, config_map, customize, hash, hub_image,
+    object, role, service_account,
+};
+use crate::storage::{IS_DEFAULT, LOCAL_CLASS, LOCAL_PROVISIONER};
+
+/// SELinux policies label this path for containers. It is outside every directory that khactl deletes.
+const DIRECTORY: &str = "/opt/local-path-provisioner";
+
+pub(super) fn objects(spec: &ClusterSpec) -> Vec<Value> {
+    let Some(addon) = spec
+        .addons
+        .local_storage
+        .as_ref()
+        .filter(|addon| addon.enabled)
+    else {
+        return Vec::new();
+    };
+    let image = hub_image(
+        spec,
+        addon.image.as_deref(),
+        "rancher",
+        "local-path-provisioner:v0.0.37",
+    );
+    let mut pod = pod(&image);
+    customize(
+        &mut pod,
+        addon.resources.as_ref(),
+        addon.tolerations.as_deref(),
+        &addon.node_selector,
+    );
+    let data = config(&helper_image(spec, addon));
+    let labels = json!({"k8s-app": NAME});
+    // The provisioner has no leader election.
+    let deployment = json!({
+        "metadata": {"labels": labels},
+        "spec": {
+            "replicas": 1,
+            "strategy": {"type": "Recreate"},
+            "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels, "annotations": {CONFIG_HASH: hash(&data)}}, "spec": pod},
+        },
+    });
+    // A hostPath volume whose directory is gone, as after a restore, would be created again, empty. A local one fails to mount.
+    let class = json!({
+        "metadata": {"annotations": {"defaultVolumeType": "local", IS_DEFAULT: addon.default_class.to_string()}},
+        "provisioner": LOCAL_PROVISIONER,
+        "volumeBindingMode": "WaitForFirstConsumer",
+        "reclaimPolicy": "Delete",
+    });
+    // It updates a claim to hand it back to the scheduler when the selected node is gone.
+    let cluster_rules = json!([
+        {"apiGroups": [""], "resources": ["nodes"], "verbs": ["get", "list", "watch"]},
+        {"apiGroups": [""], "resources": ["persistentvolumeclaims"], "verbs": ["get", "list", "watch", "update"]},
+        {"apiGroups": [""], "resources": ["persistentvolumes"], "verbs": ["get", "list", "watch", "create", "update", "patch", "delete"]},
+        {"apiGroups": [""], "resources": ["events"], "verbs": ["create", "patch"]},
+        {"apiGroups": ["storage.k8s.io"], "resources": ["storageclasses"], "verbs": ["get", "list", "watch"]},
+    ]);
+    let own_rules = json!([
+        {"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "create", "delete"]},
+        {"apiGroups": [""], "resources": ["pods/log"], "verbs": ["get"]},
+        {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [NAME], "verbs": ["get"]},
+    ]);
+    let account = [service_account(NAME)];
+    vec![
+        object("v1", "ServiceAccount", SYSTEM, NAME, json!({})),
+        role("", NAME, &cluster_rules),
+        binding("", NAME, NAME, &account),
+        role(SYSTEM, NAME, &own_rules),
+        binding(SYSTEM, NAME, NAME, &account),
+        config_map(SYSTEM, NAME, &data),
+        object("apps/v1", "Deployment", SYSTEM, NAME, deployment),
+        object("storage.k8s.io/v1", "StorageClass", "", LOCAL_CLASS, class),
+    ]
+}
+
+pub(super) fn helper_image(spec: &ClusterSpec, addon: &LocalStorageSpec) -> String {
+    hub_image(
+        spec,
+        addon.helper_image.as_deref(),
+        "library",
+        "busybox:1.37.0",
+    )
+}
+
+/// The provisioner reads it from the API when it starts. A helper Pod runs one of the scripts on the volume's node.
+fn config(image: &str) -> Value {
+    let paths = json!({"nodePathMap": [{"node": "DEFAULT_PATH_FOR_NON_LISTED_NODES", "paths": [DIRECTORY]}]});
+    let helper = json!({"spec": {
+        "priorityClassName": "system-node-critical",
+        "automountServiceAccountToken": false,
+        "tolerations": [{"operator": "Exists"}],
+        "containers": [{"name": "helper", "image": image, "imagePullPolicy": "IfNotPresent"}],
+    }});
+    // A Pod may run as any user, so only the parent directory can keep the host's users out.
+    json!({
+        "config.json": paths.to_string(),
+        "helperPod.yaml": super::yaml(object("v1", "Pod", "", "khactl-volume", helper)),
+        "setup": "chmod 0700 \"${VOL_DIR%/*}\" && mkdir -p -m 0777 \"${VOL_DIR:?}\"\n",
+        "teardown": "rm -rf \"${VOL_DIR:?}\"\n",
+    })
+}
+
+fn pod(image: &str) -> Value {
+    let command = [
+        "/usr/bin/local-path-provisioner",
+        "start",
+        "--provisioner-name",
+        LOCAL_PROVISIONER,
+        "--namespace",
+        SYSTEM,
+        "--configmap-name",
+        NAME,
+        "--service-account-name",
+        NAME,
+        // Zero means no limit. A node may be away for long.
+        "--provisioning-retry-count=0",
+        "--deletion-retry-count=0",
+    ];
+    let container = json!({
+        "name": "provisioner",
+        "image": image,
+        "imagePullPolicy": "IfNotPresent",
+        "command": command,
+        "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}},
+        "readinessProbe": {"httpGet": {"path": "/health", "port": 8080}, "timeoutSeconds": 5},
+        "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
+    });
+    json!({
+        "priorityClassName": "system-cluster-critical",
+        "serviceAccountName": NAME,
+        "nodeSelector": {"kubernetes.io/os": "linux"},
+        "tolerations": [
+            {"key": "CriticalAddonsOnly", "operator": "Exists"},
+            {"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"},
+        ],
+        "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "runAsGroup": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
+        "terminationGracePeriodSeconds": 5,
+        "containers": [container],
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::builtin::images;
+    use crate::fixtures::spec;
+
+    #[test]
+    fn both_images_follow_the_spec() {
+        for (addons, expected) in [
+            (
+                "localStorage: {}",
+                "docker.io/rancher/local-path-provisioner:v0.0.37 docker.io/library/busybox:1.37.0",
+            ),
+            (
+                "imageRepository: m.test, localStorage: {image: 'own:1'}",
+                "own:1 m.test/busybox:1.37.0",
+            ),
+            ("localStorage: {enabled: false}", ""),
+        ] {
+            let spec = spec("v1.34.3", "", &format!("addons: {{{addons}}}"));
+            assert_eq!(images(&spec).join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn giving_up_the_default_changes_only_the_class() {
+        let [mut default, mut other] = [true, false].map(|value| {
+            let addons = format!("addons: {{localStorage: {{defaultClass: {value}}}}}");
+            objects(&spec("v1.34.3", "", &addons))
+        });
+        assert!(crate::storage::is_default(&default.pop().unwrap()));
+        assert!(!crate::storage::is_default(&other.pop().unwrap()));
+        assert_eq!(default, other);
+    }
+}
