@@ -9,6 +9,8 @@ use crate::layout::{BRIDGE, VXLAN};
 use crate::tools;
 
 const MARK: &str = "-m comment --comment khactl-pods";
+/// The prefixes of kube-router's chains.
+const POLICY_CHAINS: [&str; 3] = ["KUBE-ROUTER-", "KUBE-NWPLCY-", "KUBE-POD-FW-"];
 
 /// Appends its rules, so that the operator's own take precedence.
 pub(crate) async fn allow_forwarding(pod_cidrs: &[AddressPrefix]) -> io::Result<()> {
@@ -50,10 +52,19 @@ fn missing_rules(listed: &str) -> Vec<String> {
     rules
 }
 
-/// Removes the rules of khactl and, with `ran_pods`, of kube-proxy, the kubelet and portmap.
-/// kube-proxy may have chosen another backend than the host.
+/// Removes the rules of khactl and, with `ran_pods`, of kube-proxy, kube-router, the kubelet and portmap.
 pub(crate) async fn remove(ran_pods: bool) -> io::Result<()> {
-    let mut result = Ok(());
+    edit(move |saved| removal(saved, ran_pods)).await.map(drop)
+}
+
+/// Removes only kube-router's rules, and returns whether there were any.
+pub(crate) async fn remove_policies() -> io::Result<bool> {
+    edit(policy_removal).await
+}
+
+/// Edits every backend, because a Pod may have chosen another one than the host. Returns whether anything changed.
+async fn edit(script_for: impl Fn(&str) -> String) -> io::Result<bool> {
+    let mut result = Ok(false);
     for binary in [
         "iptables",
         "ip6tables",
@@ -65,17 +76,25 @@ pub(crate) async fn remove(ran_pods: bool) -> io::Result<()> {
         let saved = tools::run(&format!("{binary}-save"), "", "")
             .await
             .unwrap_or_default();
-        let script = removal(&saved, ran_pods);
+        let script = script_for(&saved);
         if !script.is_empty() {
             let restored =
                 tools::run(&format!("{binary}-restore"), "--wait --noflush", &script).await;
-            result = result.and(restored.map(drop));
+            result = result.and(restored.map(|_| true));
         }
     }
     result
 }
 
-/// The input for `iptables-restore --noflush`. It names only what it deletes, so concurrent changes are kept.
+fn policy_removal(saved: &str) -> String {
+    let is_ours = |chain: &str| {
+        POLICY_CHAINS
+            .iter()
+            .any(|prefix| chain.starts_with(*prefix))
+    };
+    deletion(saved, is_ours, None)
+}
+
 fn removal(saved: &str, ran_pods: bool) -> String {
     // Other container runtimes use the same chains for their port mappings.
     let shared = saved.lines().any(|line| {
@@ -87,6 +106,11 @@ fn removal(saved: &str, ran_pods: bool) -> String {
                 || (!shared
                     && (chain.starts_with("CNI-HOSTPORT-") || chain.starts_with("CNI-DN-"))))
     };
+    deletion(saved, is_ours, Some(MARK))
+}
+
+/// The input for `iptables-restore --noflush`. It names only what it deletes, so concurrent changes are kept.
+fn deletion(saved: &str, is_ours: impl Fn(&str) -> bool, mark: Option<&str>) -> String {
     let mut script: Vec<String> = Vec::new();
     let (mut table, mut commands, mut deletions) = ("", Vec::<String>::new(), Vec::<String>::new());
     for line in saved.lines() {
@@ -99,7 +123,7 @@ fn removal(saved: &str, ran_pods: bool) -> String {
             deletions.push(format!("-X {chain}\n"));
         } else if let Some(rule) = line.strip_prefix("-A ") {
             let jumps = matches!(words[..], [.., "-j" | "-g", target] if is_ours(target));
-            if !is_ours(rule) && (jumps || rule.contains(MARK)) {
+            if !is_ours(rule) && (jumps || mark.is_some_and(|mark| rule.contains(mark))) {
                 commands.push(format!("-D {rule}\n"));
             }
         } else if line == "COMMIT" && !commands.is_empty() {
@@ -125,6 +149,20 @@ mod tests {
             missing_rules(&format!("-P FORWARD DROP\n{}", rules[1..].join("\n"))),
             rules[..1]
         );
+    }
+
+    #[test]
+    fn turning_policies_off_keeps_the_rules_of_khactl_and_kube_proxy() {
+        let saved = format!(
+            "*filter\n:KUBE-FORWARD - [0:0]\n:KUBE-ROUTER-FORWARD - [0:0]\n:KUBE-POD-FW-A - [0:0]\n-A FORWARD -j KUBE-ROUTER-FORWARD\n\
+             -A FORWARD -j KUBE-FORWARD\n-A FORWARD {MARK} -j ACCEPT\n-A KUBE-ROUTER-FORWARD -j KUBE-POD-FW-A\nCOMMIT\n"
+        );
+        assert_eq!(
+            policy_removal(&saved),
+            "*filter\n:KUBE-ROUTER-FORWARD - [0:0]\n:KUBE-POD-FW-A - [0:0]\n-D FORWARD -j KUBE-ROUTER-FORWARD\n\
+             -X KUBE-ROUTER-FORWARD\n-X KUBE-POD-FW-A\nCOMMIT\n"
+        );
+        assert!(removal(&saved, true).contains("-X KUBE-POD-FW-A"));
     }
 
     #[test]

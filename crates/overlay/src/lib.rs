@@ -14,6 +14,7 @@ mod layout;
 mod netlink;
 mod paths;
 mod pod_links;
+mod policy_rules;
 mod preflight;
 mod reconcile;
 mod sysctls;

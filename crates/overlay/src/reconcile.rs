@@ -13,6 +13,7 @@ use crate::devices::Devices;
 use crate::firewall::Firewall;
 use crate::netlink::Mac;
 use crate::paths::Probes;
+use crate::policy_rules::PolicyRules;
 use crate::{
     CHANGING, Health, Network, Options, devices, enable_forwarding, host_services, iptables,
     layout, problem, sysctls, tools,
@@ -67,6 +68,7 @@ pub(crate) async fn run(
 #[derive(Default)]
 struct Reconciler {
     firewall: Firewall,
+    policy_rules: PolicyRules,
     /// When the host's firewall was last checked, and the result.
     host_firewall: Option<(Duration, Option<Problem>)>,
     /// The interface and the port for which the running firewalld has been configured.
@@ -96,6 +98,9 @@ impl Reconciler {
             // An earlier range may now belong to another node.
             tools::remove_file(&options.cni_file()).map(|_| None)
         };
+        let enforces = network.runs_pods && network.config.network_policy;
+        let followed = Box::pin(self.policy_rules.follow(options, enforces, boottime())).await;
+        problems.extend(host_problem("NetworkPolicy rules", followed));
         let previous = self.probes.take();
         if let Ok(Some((devices, mac))) = &result {
             match Probes::new(previous.as_ref(), network, devices, *mac) {

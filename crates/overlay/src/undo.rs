@@ -15,6 +15,8 @@ pub(crate) struct Undo {
     pub(crate) sysctls: BTreeMap<String, String>,
     /// Each zone and what was added to it, such as `port=8472/udp`.
     pub(crate) firewalld: BTreeSet<(String, String)>,
+    /// Whether the NetworkPolicy add-on may have rules on this host.
+    pub(crate) policy_rules: bool,
 }
 
 impl Undo {
