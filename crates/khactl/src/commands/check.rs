@@ -8,8 +8,10 @@ pub(super) mod failover;
 mod kubelet;
 mod metrics;
 mod pods;
+mod policy;
 mod report;
 mod session;
+mod storage;
 mod traffic;
 
 use std::path::PathBuf;
@@ -29,7 +31,7 @@ use crate::output::Output;
 const CONTEXT: &str = "check the cluster";
 /// Every report has these. Those that a run does not reach are shown as skipped.
 const CHECKS: &[&str] = &[
-    "api", "pods", "logs", "exec", "network", "service", "dns", "metrics",
+    "api", "pods", "logs", "exec", "network", "service", "dns", "metrics", "policy", "storage",
 ];
 /// Keeps a run well within the lifetime of its certificate and its namespace.
 const TIMEOUT_MAX: Duration = Duration::from_mins(4);
@@ -120,6 +122,12 @@ async fn try_all(session: &Session, report: &mut Report) {
     report.after(&["network", "service"], "dns", dns).await;
     let metrics = metrics::check(session, &pods);
     report.after(&["exec", "network"], "metrics", metrics).await;
+    let policy = Box::pin(policy::check(session, &clients));
+    report.after(&["network"], "policy", policy).await;
+    let storage = Box::pin(storage::check(session, &clients));
+    report
+        .after(&["network", "service"], "storage", storage)
+        .await;
 }
 
 /// Ctrl-C, a termination and a closed terminal.

@@ -53,7 +53,7 @@ fn long_check_names_each_fault_and_cleans_up() {
     await_none(&cluster, "namespaces -l khactl.io/check");
 }
 
-/// For a cluster with several nodes and no metrics-server. The image is the node bundle's.
+/// For a cluster with several nodes and none of the optional add-ons. The image is the node bundle's.
 pub(super) fn passes(cluster: &Cluster) {
     cluster.step("khactl check starts");
     let report = khactl(cluster, "check --timeout 2m").ok();
@@ -62,7 +62,11 @@ pub(super) fn passes(cluster: &Cluster) {
         "pods", "logs", "exec", "network", "service", "dns", "cleanup",
     ]);
     assert_eq!(with_result(&report, "passed"), expected, "{report}");
-    assert_eq!(with_result(&report, "skipped"), ["metrics"], "{report}");
+    assert_eq!(
+        with_result(&report, "skipped"),
+        ["metrics", "policy", "storage"],
+        "{report}"
+    );
     cluster.step("khactl check passes");
     await_none(
         cluster,

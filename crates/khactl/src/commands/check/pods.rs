@@ -58,11 +58,13 @@ pub(super) async fn start(session: &Session) -> (Vec<Pod>, Outcome) {
         Err(fault) => return (Vec::new(), fault.into()),
     };
     let (ready, unready): (Vec<&Value>, Vec<&Value>) = nodes.iter().partition(|it| is_ready(it));
-    let image = session.image.clone();
-    let image = image.unwrap_or_else(|| default_image(session.cluster.spec.as_ref()));
-    let starts = sample(&ready)
-        .enumerate()
-        .map(|(index, node)| start_on(session, name_of(node), format!("{APP}-{index}"), &image));
+    let starts = sample(&ready).enumerate().map(|(index, node)| {
+        run(
+            session,
+            name_of(node),
+            object(session, &format!("{APP}-{index}"), &[name_of(node)]),
+        )
+    });
     let started = join_all(starts).await;
     let pods: Vec<Pod> = started.iter().flatten().cloned().collect();
     let unready = sample(&unready).map(|node| Err(not_started(name_of(node), "it is not Ready")));
@@ -94,10 +96,18 @@ fn sample<T>(all: &[T]) -> impl Iterator<Item = &T> {
     (0..count).map(move |index| &all[index * all.len() / count])
 }
 
-async fn start_on(session: &Session, node: &str, name: String, image: &str) -> Result<Pod, Fault> {
+/// A Pod for any one of the nodes.
+pub(super) fn object(session: &Session, name: &str, nodes: &[&str]) -> Value {
+    let image = session.image.clone();
+    let image = image.unwrap_or_else(|| default_image(session.cluster.spec.as_ref()));
     // If khactl is killed, the Pod stops by itself, later than the slowest run would end.
     let lifetime = START_WITHIN * 3 + session.timeout * 10;
-    let object = manifest(&name, node, image, lifetime);
+    manifest(name, nodes, &image, lifetime)
+}
+
+/// Creates a Pod, and waits until it is ready. `node` is for messages.
+pub(super) async fn run(session: &Session, node: &str, object: Value) -> Result<Pod, Fault> {
+    let name = name_of(&object).to_owned();
     let created = session.create("pods", &object).await;
     created.map_err(|error| not_started(node, &error.to_string()))?;
     let path = session.path(&format!("pods/{name}"));
@@ -120,9 +130,11 @@ async fn start_on(session: &Session, node: &str, name: String, image: &str) -> R
     }
 }
 
-/// Only events tell why a Pod has no node or no sandbox.
-async fn last_event(session: &Session, pod: &str) -> Option<String> {
-    let path = session.path(&format!("events?fieldSelector=involvedObject.name%3D{pod}"));
+/// Only events tell why a Pod has no node or no sandbox, or why a claim has no volume.
+pub(super) async fn last_event(session: &Session, name: &str) -> Option<String> {
+    let path = session.path(&format!(
+        "events?fieldSelector=involvedObject.name%3D{name}"
+    ));
     let events: Vec<Value> = check::list(&session.api, &path).await.ok()?;
     let message = events.last()?["message"].as_str()?;
     Some(format!("its last event is \"{message}\""))
@@ -163,7 +175,7 @@ fn not_started(node: &str, cause: &str) -> Fault {
 }
 
 /// Meets the restricted Pod Security Standard, passes through the scheduler, and requests no resources, so that it fits a full node.
-fn manifest(name: &str, node: &str, image: &str, lifetime: Duration) -> Value {
+fn manifest(name: &str, nodes: &[&str], image: &str, lifetime: Duration) -> Value {
     let script = format!(
         "cd /tmp && head -c {LARGE_BYTES} /dev/zero >large && echo {name} | tee name && exec httpd -f -p {PORT}"
     );
@@ -175,13 +187,15 @@ fn manifest(name: &str, node: &str, image: &str, lifetime: Duration) -> Value {
         "readinessProbe": {"tcpSocket": {"port": PORT}, "periodSeconds": 1, "timeoutSeconds": 5},
         "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
     });
-    let term =
-        json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+    let terms: Vec<Value> = nodes
+        .iter()
+        .map(|node| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}))
+        .collect();
     json!({
         "metadata": {"name": name, "labels": {"app": APP}},
         "spec": {
             "containers": [container],
-            "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}},
+            "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}},
             "tolerations": [{"operator": "Exists"}],
             "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "runAsGroup": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
             "automountServiceAccountToken": false,

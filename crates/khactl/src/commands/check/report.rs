@@ -13,7 +13,7 @@ use crate::output::{Output, line};
 #[derive(Debug, Serialize)]
 pub(super) struct Fault {
     pub(super) code: &'static str,
-    detail: String,
+    pub(super) detail: String,
     advice: String,
 }
 

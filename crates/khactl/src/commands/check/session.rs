@@ -105,8 +105,19 @@ impl Session {
 
     /// Creates a named object of a core resource in the namespace, unless an earlier attempt has.
     pub(super) async fn create(&self, resource: &str, object: &Value) -> Result<(), ApiError> {
+        self.create_in("/api/v1", resource, object).await
+    }
+
+    /// The same for the API group at a path.
+    pub(super) async fn create_in(
+        &self,
+        group: &str,
+        resource: &str,
+        object: &Value,
+    ) -> Result<(), ApiError> {
+        let path = format!("{group}/namespaces/{}/{resource}", name_of(&self.namespace));
         let attempt = || async {
-            match check::create(&self.api, &self.path(resource), object).await {
+            match check::create(&self.api, &path, object).await {
                 Err(error) if error.code() == Some(409) => Ok(()),
                 created => created.map(drop),
             }

@@ -11,7 +11,7 @@ use super::pods::{APP, LARGE_BYTES, PORT, Pod, nodes_of};
 use super::report::{Fault, Outcome};
 use super::session::{Session, retry};
 
-const GET: &str = "wget -q -Y off -O -";
+pub(super) const GET: &str = "wget -q -Y off -O -";
 const DNS_SERVICE: &str = "/api/v1/namespaces/kube-system/services/kube-dns";
 /// A Service picks a Pod at random, so one request proves little.
 const SERVICE_REQUESTS: usize = 8;
