@@ -20,7 +20,7 @@ SECRET = "s3cret {{ $HOME' \\n"
 # The spec that `config init` prints; `config show` prints $ACTIVE.
 KHACTL = """#!/bin/sh
 case "$2" in
-  init) echo 'spec: {nodes: {protectHosts: true, containerd: {standardPaths: true}}, addons: {metricsServer: {}}}' ;;
+  init) echo 'spec: {nodes: {protectHosts: true, containerd: {standardPaths: true}}, addons: {metricsServer: {}, localStorage: {}}}' ;;
   show) echo "$ACTIVE" ;;
 esac
 """
@@ -115,6 +115,10 @@ class Filters(unittest.TestCase):
         own = {"spec": {"nodes": {"protectHosts": True}, "addons": {"metricsServer": {"replicas": 3}}}}
         self.assertEqual(with_kept_settings(own, kept), own)
 
+    def test_policies_stay_enforced_if_the_inventory_does_not_mention_them(self):
+        active = {"spec": {"addons": {"networkPolicy": {"enabled": True}}}}
+        self.assertEqual(with_kept_settings({"spec": {}}, kept_settings(active)), active)
+
     def test_a_current_kubernetes_keeps_the_minimum_version_of_coredns(self):
         addons = {"coredns": {"minVersion": "v1.14.7"}}
         for version, active, expected in [("v1.34.3", addons, addons), ("v1.33.4", addons, None), ("v1.34.3", {"coredns": {}}, None)]:
@@ -133,6 +137,8 @@ class Tasks(unittest.TestCase):
         new = spec("", "")
         found = yaml.safe_load(new)["spec"]
         self.assertEqual(found["addons"]["metricsServer"], {"enabled": True})
+        self.assertEqual(found["addons"]["localStorage"], {"enabled": True})
+        self.assertNotIn("networkPolicy", found["addons"])
         self.assertTrue(found["nodes"]["protectHosts"] and found["nodes"]["containerd"]["standardPaths"])
         self.assertEqual(spec("0.4.0", new), new)
         released = yaml.safe_load(spec("0.3.0", "spec: {nodes: {bundle: /b}, addons: {coredns: {}}}"))["spec"]

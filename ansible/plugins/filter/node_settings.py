@@ -38,6 +38,7 @@ Settings = Mapping[str, Any]
 
 # As DEFAULT_COREDNS_SINCE in crates/model/src/releases.rs.
 COREDNS_SINCE = 34
+KEPT_ADDONS = ("metricsServer", "localStorage", "networkPolicy")
 # On the members. The role owns everything in it.
 DIRECTORY = "/etc/khactl/pull-files"
 FILE_FIELDS = ("caFile", "certFile", "keyFile", "passwordFile")
@@ -152,14 +153,14 @@ def kept_settings(document: Settings | None, from_backup: bool = False) -> dict[
     limit = {"kube-api-qps": "200", "kube-api-burst": "300"}
     kept.update({name: value for name, value in limit.items() if str(flags.get(name)) == value})
     kept["minVersion"] = (addons.get("coredns") or {}).get("minVersion")
-    if "metricsServer" in addons:
-        kept["metricsServer"] = {"enabled": (addons["metricsServer"] or {}).get("enabled", True)}
+    kept.update({name: {"enabled": (addons[name] or {}).get("enabled", True)} for name in KEPT_ADDONS if name in addons})
     return {name: value for name, value in kept.items() if value is not None and (name in limit or not from_backup)}
 
 
 def with_kept_settings(document: Settings, kept: Settings) -> dict[str, Any]:
     """Adds the result of `kept_settings` where the inventory sets nothing. They come last, so that a rerun writes the same text."""
-    parents = {"protectHosts": ["nodes"], "standardPaths": ["nodes", "containerd"], "metricsServer": ["addons"], "minVersion": ["addons", "coredns"]}
+    parents = {"protectHosts": ["nodes"], "standardPaths": ["nodes", "containerd"], "minVersion": ["addons", "coredns"]}
+    parents.update({name: ["addons"] for name in KEPT_ADDONS})
     parents.update({flag: ["controlPlane", "controllerManager", "extraArgs"] for flag in ("kube-api-qps", "kube-api-burst")})
     result = copy.deepcopy(dict(document))
     minor = re.match(r"v?1\.(\d+)", str((result["spec"].get("controlPlane") or {}).get("kubernetesVersion")))

@@ -134,6 +134,12 @@ argument_specs:
       khactl_metrics_server:
         type: bool
         description: Whether to run metrics-server. If unset, a new cluster with nodes gets it, and an existing one keeps its setting.
+      khactl_local_storage:
+        type: bool
+        description: Whether to provide volumes on the nodes' disks. If unset, a new cluster with nodes does, and an existing one keeps its setting.
+      khactl_network_policy:
+        type: bool
+        description: Whether the built-in network enforces NetworkPolicies. If unset, a new cluster does not, and an existing one keeps its setting.
       khactl_fence_devices:
         type: dict
         default: {}

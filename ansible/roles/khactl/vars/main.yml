@@ -53,6 +53,8 @@ khactl_spec_whole: >-
   | combine(khactl_spec_nodes if khactl_nodes_enabled | bool else {}, recursive=true)
   | combine({'spec': {'nodes': khactl_node_settings | khactl.cluster.node_section}} if khactl_nodes_enabled | bool else {}, recursive=true)
   | combine({'spec': {'addons': {'metricsServer': {'enabled': khactl_metrics_server | bool}}}} if khactl_metrics_server is defined else {}, recursive=true)
+  | combine({'spec': {'addons': {'localStorage': {'enabled': khactl_local_storage | bool}}}} if khactl_local_storage is defined else {}, recursive=true)
+  | combine({'spec': {'addons': {'networkPolicy': {'enabled': khactl_network_policy | bool}}}} if khactl_network_policy is defined else {}, recursive=true)
   | combine(khactl_spec_fencing, recursive=true)
   | combine({'spec': {'security': khactl_security}} if khactl_security | length > 0 else {}, recursive=true)
   | combine({'spec': khactl_spec}, recursive=true)

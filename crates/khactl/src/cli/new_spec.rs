@@ -48,6 +48,12 @@ pub struct NewSpecArgs {
     /// With --nodes, use this node bundle directory
     #[arg(long, value_name = "DIR", requires = "nodes")]
     pub node_bundle: Option<PathBuf>,
+    /// With --nodes, do not provide volumes on the nodes' disks
+    #[arg(long, requires = "nodes")]
+    pub no_local_storage: bool,
+    /// With --nodes, enforce NetworkPolicies
+    #[arg(long, requires = "nodes")]
+    pub network_policy: bool,
 }
 
 /// A value of `--vip`.

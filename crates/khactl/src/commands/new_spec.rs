@@ -55,6 +55,9 @@ impl NewSpec {
         if section.protect_hosts.is_none() {
             self.yaml = self.yaml.replace(nodes::PROTECTION, "");
         }
+        if active.addons.local_storage.is_none() {
+            self.yaml = self.yaml.replace(nodes::LOCAL_STORAGE, "");
+        }
         if active.addons.metrics_server.is_none() {
             self.yaml = self.yaml.replace(nodes::METRICS_SERVER, "");
         }
@@ -117,7 +120,7 @@ pub(super) fn generate(
             &nodes,
         )
     };
-    let mut yaml = with(ToString::to_string);
+    let mut yaml = with(ToString::to_string).replace(nodes::METRICS_SERVER, &nodes::addons(args));
     if Minor::nearest_to(&bundle.kubernetes).number >= DEFAULT_COREDNS_SINCE
         && !node_bundle.as_ref().is_some_and(nodes::has_other_coredns)
     {
@@ -414,6 +417,8 @@ mod tests {
             store: store.path().to_owned(),
             nodes: false,
             node_bundle: None,
+            no_local_storage: false,
+            network_policy: false,
         };
         let active = rendered("prod", store.path().join("v1.34.3").to_str().unwrap());
         let vips = [Vip::Prefixed("10.77.0.100/24".parse().unwrap())];

@@ -13,7 +13,7 @@ use super::{khactl, kubectl, metrics_server};
 fn long_init_leads_to_a_pod_with_either_network() {
     let cluster = Cluster::boot_with_nodes("nodesfirst", 1, 1, &built_bundle());
     let init = format!(
-        "init --vip 10.77.0.100 --nodes --bundle {} --node-bundle {}",
+        "init --vip 10.77.0.100 --nodes --no-local-storage --bundle {} --node-bundle {}",
         cluster.lab().bundle_inside().unwrap().display(),
         cluster.lab().node_bundle_inside().unwrap().display()
     );

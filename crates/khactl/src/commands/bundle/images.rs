@@ -26,7 +26,10 @@ pub(super) fn run(path: &Path, output: Output) -> Result<(), Failure> {
     })?;
     let mut images = khactl_kube::builtin::images(&spec);
     if spec.nodes.is_some() || !images.is_empty() {
-        images.push(check::default_image(Some(&spec)));
+        let image = check::default_image(Some(&spec));
+        if !images.contains(&image) {
+            images.push(image);
+        }
     }
     for pool in std::iter::once(None).chain(spec.pool_names().map(Some)) {
         let image = spec.for_pool(pool).and_then(|own| sandbox(&own));

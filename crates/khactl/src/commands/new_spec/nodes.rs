@@ -6,6 +6,7 @@ use khactl_bundle::{Imported, Source, host_arch, node};
 use khactl_model::releases::DEFAULT_COREDNS;
 
 use super::{Bundle, quoted};
+use crate::cli::NewSpecArgs;
 
 /// The lines that 0.3.0 did not generate.
 pub(super) const PROTECTION: &str = "    # Reserve memory and CPU for the system and the control plane, and stop Pods before a shutdown.
@@ -28,6 +29,27 @@ pub(super) const REQUEST_LIMIT: &str =
 pub(super) const STANDARD_PATHS: &str = "    # Use containerd's drop-ins in /etc/containerd/conf.d, and chained plug-ins in /etc/cni/net.d.
     containerd: {standardPaths: true}
 ";
+
+/// The lines under `addons` that 0.4.0 did not generate.
+pub(super) const LOCAL_STORAGE: &str =
+    "    # Volumes on the nodes' disks. They do not fail over, and are not in khactl's backups.
+    localStorage: {}
+";
+
+/// The add-ons that only a spec with nodes has.
+pub(super) fn addons(args: &NewSpecArgs) -> String {
+    let storage = if args.no_local_storage {
+        "    localStorage: {enabled: false}\n"
+    } else {
+        LOCAL_STORAGE
+    };
+    let policy = if args.network_policy {
+        "    networkPolicy: {}\n"
+    } else {
+        "    # NetworkPolicies have no effect without this.\n    # networkPolicy: {}\n"
+    };
+    [METRICS_SERVER, storage, policy].concat()
+}
 
 /// A stored node bundle of this version, or the path for a new one.
 pub(super) fn choose(store: &Path, stored: &[Imported], kubernetes: &str) -> Bundle {
@@ -69,7 +91,7 @@ pub(super) fn render(kubernetes: &str, bundle: &str) -> String {
     bundle: {bundle}
     # Whether the control-plane hosts run Pods: schedulable, tainted or none.
     controlPlane: schedulable
-    # The built-in network enforces no NetworkPolicy. With none, you install a network plug-in.
+    # The pod network. With none, you install a network plug-in.
     network: builtin
 {PROTECTION}{STANDARD_PATHS}"
     )
@@ -84,7 +106,7 @@ mod tests {
     use khactl_model::spec::{ClusterSpec, ControlPlaneNodes, PodNetwork, ValidSpec};
 
     use super::*;
-    use crate::cli::{NewSpecArgs, Vip};
+    use crate::cli::Vip;
     use crate::commands::new_spec::generate;
 
     #[test]
@@ -110,6 +132,8 @@ mod tests {
                 routed: false,
                 nodes: true,
                 node_bundle: node_bundle.map(Path::to_owned),
+                no_local_storage: false,
+                network_policy: false,
             };
             generate(
                 &[Vip::Prefixed("10.77.0.100/24".parse().unwrap())],
@@ -127,6 +151,7 @@ mod tests {
 
         assert_eq!(nodes.protect_hosts, Some(true));
         assert!(spec.addons.metrics_server.is_some());
+        assert!(spec.addons.has_local_storage() && !spec.addons.has_network_policy());
 
         let rerun = |active: &ValidSpec| {
             let mut rerun = generated(None, None).unwrap();
@@ -136,7 +161,9 @@ mod tests {
         let released = generated(None, None).unwrap().yaml.replace(PROTECTION, "");
         let released = released.replace(STANDARD_PATHS, "");
         assert!(released.contains(REQUEST_LIMIT));
-        let released = released.replace(REQUEST_LIMIT, "");
+        let released = released
+            .replace(REQUEST_LIMIT, "")
+            .replace(LOCAL_STORAGE, "");
         let released = ClusterSpec::parse(&released.replace(METRICS_SERVER, "")).unwrap();
         assert_eq!(rerun(&spec), spec.to_yaml());
         assert_eq!(rerun(&released), released.to_yaml());
