@@ -185,7 +185,7 @@ chaos: setup build kube ## random faults and commands under a writer and the VIP
 	@$(ENV); cargo build --locked --workspace --bin khactl-chaos --test root_realtime
 	@$(ENV); "$$CARGO_TARGET_DIR/debug/khactl-chaos" --logs "$$KHACTL_CACHE/chaos"
 
-conformance: setup build kube ## run upstream's 1.20 conformance tests on labs with nodes (FOCUS, PROCESSES; as root)
+conformance: setup build kube ## run upstream's 1.20 conformance tests on labs with nodes (FOCUS, PROCESSES, KUBE_ROUTER; as root)
 	@FOCUS='$(subst ','\'',$(value FOCUS))' scripts/conformance
 
 fuzz: ## fuzz each of our parsers for five minutes (KHACTL_FUZZ_SECONDS, TARGETS)

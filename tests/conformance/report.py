@@ -1,6 +1,7 @@
 """Selects conformance tests, and compares their results with expected-failures.toml.
 
 report.py select RESULTS LIST FOCUS   writes RESULTS/GROUP/{tests,focus}, from upstream's conformance.yaml
+report.py policies RESULTS FILE FOCUS does the same for the NetworkPolicy tests, from upstream's network_policy.go
 report.py progress RESULTS/GROUP      turns Ginkgo's output into one line per test
 report.py summary RESULTS             exits with 1 unless every selected test had its expected result
 """
@@ -51,6 +52,17 @@ def select(directory: Path, upstream_list: str, focus: str, expected: Expectatio
     tests = [one_line(name.replace("''", "'")) for name in quoted]
     if unknown := expected.keys() - tests:
         sys.exit(f"conformance: expected-failures.toml names unknown tests: {sorted(unknown)}")
+    write_groups(directory, tests, focus)
+
+
+def policy_tests(source: str) -> list[str]:
+    """The tests of the file's first suite. The other suites need SCTP in the kernel, or test only the API."""
+    suite = source.split("SIGDescribe(")[1]
+    headings = re.findall(r'(?:^|ginkgo\.Context\()"([^"]+)"', suite)
+    return [one_line(" ".join(["[sig-network]", *headings, name])) for name in re.findall(r'ginkgo\.It\("([^"]+)"', suite)]
+
+
+def write_groups(directory: Path, tests: list[str], focus: str) -> None:
     try:
         tests = [test for test in tests if re.search(focus, test)]
     except re.error as error:
@@ -120,6 +132,8 @@ def main() -> None:
     match sys.argv[1:]:
         case ["select", directory, upstream_list, focus]:
             select(Path(directory), Path(upstream_list).read_text(), focus, expected)
+        case ["policies", directory, source, focus]:
+            write_groups(Path(directory), policy_tests(Path(source).read_text()), focus)
         case ["progress", group]:
             progress(Path(group), expected)
         case ["summary", directory]:

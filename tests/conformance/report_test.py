@@ -54,6 +54,10 @@ class Report(unittest.TestCase):
         ]:
             self.assertEqual(report.verdict_of("racy", {"racy": failure}, listed)[0], verdict)
 
+    def test_only_the_first_suite_of_policy_tests_is_selected(self) -> None:
+        source = 'SIGDescribe("A", ginkgo.Context("b", ginkgo.It("c", ginkgo.It("d", SIGDescribe("SCTP", ginkgo.It("e",'
+        self.assertEqual(report.policy_tests(source), ["[sig-network] A b c", "[sig-network] A b d"])
+
     def test_a_wrong_selection_is_refused(self) -> None:
         self.assertRaisesRegex(SystemExit, "no conformance test", accepted, PASS, focus="other")
         self.assertRaisesRegex(SystemExit, "not a regular expression", accepted, PASS, focus="(")

@@ -1,6 +1,7 @@
 //! Nodes that khactl runs, with real kubelets and containerd. `make bench-nodes` measures how long things take.
 
 mod access;
+mod addons;
 mod admin_kubectl;
 mod applications;
 mod check;
@@ -39,7 +40,8 @@ const ROLLING: Duration = Duration::from_mins(12);
 #[test]
 fn bare_hosts_become_nodes_and_run_pods() {
     let cluster = Cluster::boot_with_nodes("nodes", 3, 2, &built_bundle());
-    cluster.form_from(&(cluster.spec().yaml() + &cluster.node_sections("labels: {site: lab}")));
+    let sections = cluster.node_sections("labels: {site: lab}");
+    cluster.form_from(&(cluster.spec().yaml() + &sections));
     joining::a_token_admits_one_node(&cluster);
     network::deploy(&cluster);
     access::assert_confined(&cluster, "n1");
@@ -50,12 +52,14 @@ fn bare_hosts_become_nodes_and_run_pods() {
     components::logs_are_read_on_the_node(&cluster, "cp1", "n2");
     network::carries_traffic(&cluster);
     check::passes(&cluster);
+    addons::create_claims(&cluster);
     host_port::answers_at_the_nodes_address(&cluster, "n2");
     network::a_killed_agent_restarts_no_container(&cluster);
     network::answers_during(&cluster, "the reboots", MayFail::AT_REBOOTS, || {
         operations::a_node_reboots_if_required(&cluster);
         operations::the_holder_reboots(&cluster);
     });
+    addons::are_turned_on_and_off(&cluster, &sections);
     access::remove_and_assert_revoked(&cluster, "n2");
     joining::reset_leaves_nothing(&cluster, "n2");
     network::watches_notice_the_lost_holder(&cluster);
