@@ -4,17 +4,22 @@ use std::time::Duration;
 
 use crate::state::cluster::Cluster;
 use crate::state::member::Member;
+use crate::state::reports::LATE_MS;
 use crate::time;
 
 /// Hosts report every second, so a new leader has a report from every live host after this time.
 pub(crate) const COLLECT_MS: u64 = 2_000;
 
-/// Waits until every live host has had time to report to a new leader, which would otherwise consider them dead.
+/// Waits until every live host has had time to report to a new leader, or after a restart of its agent. A command's checks would
+/// otherwise consider the host dead.
 pub(crate) async fn wait_for_reports(cluster: &Cluster) {
+    let until_ms = time::boot_ms() + LATE_MS.end - LATE_MS.start;
     let collected = || {
         let now_ms = time::boot_ms();
-        let since_ms = cluster.reports_of_this_term(now_ms).leading_since_ms();
+        let reports = cluster.reports_of_this_term(now_ms);
+        let since_ms = reports.leading_since_ms();
         since_ms.is_none_or(|since_ms| now_ms >= since_ms + COLLECT_MS)
+            && (now_ms >= until_ms || !reports.has_late_host(now_ms))
     };
     while cluster.raft.is_leader() && !collected() {
         time::pause(Duration::from_millis(100)).await;

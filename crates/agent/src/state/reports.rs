@@ -4,13 +4,16 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentState, HostReport, VipMeasured};
 use khactl_plan::REPORT_FRESH_MS;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// A lagging follower that still sends reports is stuck if its log has not advanced for this long.
 const STUCK_MS: u64 = 10_000;
 /// Longer than the interval of reports, and shorter than a follower waits for the leader's status.
 const FIRST_REPORT_MS: u64 = 1_200;
-/// How long a restarted agent waits for its first probes. Its last report is still fresh meanwhile.
+/// How long a restarted agent waits for its first probes.
 const FIRST_PROBE_MS: u64 = REPORT_FRESH_MS - 1_000;
+/// The ages at which a report's successor is late, but may only be delayed by an agent's restart and its first probes.
+pub(crate) const LATE_MS: Range<u64> = 2_000..REPORT_FRESH_MS + FIRST_PROBE_MS;
 
 /// A follower that lacks entries of the leader's log.
 #[derive(Debug, Clone, Copy)]
@@ -155,6 +158,13 @@ impl Reports {
             && hosts.any(|id| !self.by_host.contains_key(&id))
     }
 
+    /// Whether a host has stopped reporting so recently that its agent may only be restarting.
+    pub fn has_late_host(&self, now_ms: u64) -> bool {
+        self.by_host
+            .values()
+            .any(|(_, at_ms)| LATE_MS.contains(&now_ms.saturating_sub(*at_ms)))
+    }
+
     /// Since when a majority has reported the present epoch as its fence.
     pub fn fence_majority_since_ms(&self) -> Option<u64> {
         self.fence_majority.map(|(_, since)| since)
@@ -268,6 +278,17 @@ mod tests {
         assert!(!reports.is_collecting(1..=2, 10 + FIRST_REPORT_MS));
         reports.insert(report(2), 25);
         assert!(!reports.is_collecting(1..=2, 30));
+    }
+
+    #[test]
+    fn a_host_is_late_from_before_its_report_expires_until_a_restart_would_be_over() {
+        let mut reports = Reports::default();
+        reports.insert(report(1), 0);
+        let ages = [1_000, REPORT_FRESH_MS, REPORT_FRESH_MS + 2_000, 10_000];
+        let late = ages.map(|now_ms| reports.has_late_host(now_ms));
+        assert_eq!(late, [false, true, true, false]);
+        reports.insert(report(1), 5_000);
+        assert!(!reports.has_late_host(5_000));
     }
 
     #[test]
