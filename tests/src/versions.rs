@@ -124,6 +124,11 @@ impl MixedCluster {
         );
         if is_member {
             cluster.start_agent(host);
+            // khad has less than a second to replace khavip, or the controllers are fenced. This niceness gives it about the CPU
+            // weight of its systemd unit. Some kernels have no autogroups.
+            for agent in cluster.host(host).processes_named("khad") {
+                let _ = fs::write(format!("/proc/{}/autogroup", agent.pid), "-10");
+            }
         }
         // The lab starts it again.
         cluster.host(host).signal("khanode", Signal::TERM);

@@ -439,15 +439,21 @@ fn replace(mixed: &MixedCluster, host: &str, version: Version) {
         // As its package does; the current khad replaces a khavip of another version by itself.
         cluster.host(host).signal("khavip", Signal::TERM);
     }
+    await_version(cluster, host, version);
+    until("the lease is whole", SOON, || cluster.whole_lease(HOSTS));
+    cluster.await_ready(HOSTS);
+    assert_eq!(others(), before, "a component of {host} restarted");
+}
+
+/// Waits until both khad and khavip have this version.
+#[track_caller]
+fn await_version(cluster: &Cluster, host: &str, version: Version) {
     until(&format!("{host} runs {}", version.number()), SOON, || {
         let status = cluster.leaders_status()?;
         let agent = status.hosts.iter().find(|found| found.name == host)?;
         let versions = [&agent.version, &cluster.vip_status(host)?.version];
         (versions == [version.number(); 2]).then_some(())
     });
-    until("the lease is whole", SOON, || cluster.whole_lease(HOSTS));
-    cluster.await_ready(HOSTS);
-    assert_eq!(others(), before, "a component of {host} restarted");
 }
 
 #[track_caller]

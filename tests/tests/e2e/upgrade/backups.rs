@@ -3,7 +3,7 @@
 use khactl_tests::{Cluster, MayFail, MixedCluster, SOON, Share, Version, now_ms, until};
 use serde_json::Value;
 
-use super::{HOSTS, lead, replace};
+use super::{HOSTS, await_version, lead, replace};
 
 const COPIES: &str = "/var/log/khactl/copies";
 
@@ -37,6 +37,7 @@ fn backups_of_0_4_restore_and_that_version_opens_the_restored_cluster() {
     let install = |version| {
         for host in ["cp1", "cp2"] {
             mixed.install(host, version);
+            await_version(cluster, host, version);
             cluster.await_ready(2);
         }
     };
