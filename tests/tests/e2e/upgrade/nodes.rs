@@ -1,12 +1,18 @@
-//! A cluster of 0.3.0 with nodes is upgraded while its Pods use a Service and DNS.
+//! A cluster of a released version with nodes is upgraded while its Pods use a Service and DNS.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use khactl_tests::{Cluster, LONG, MayFail, MixedCluster, Version, Writer, until};
+use khactl_tests::{
+    Cluster, Fencing, LONG, MayFail, MixedCluster, NodeLoss, SPEC, StatefulWriter, Version, Writer,
+    until, with_service_ports,
+};
 
 use super::{HOSTS, WRITES, lead, replace};
 
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "n1", "n2"];
+/// The longest time for which the Service at the VIP may not answer. It leaves room for a loaded machine.
+const SERVICE_OUTAGE: Duration = Duration::from_secs(5);
 
 #[test]
 fn a_cluster_of_0_3_with_nodes_is_upgraded_host_by_host_and_no_pod_restarts() {
@@ -16,9 +22,63 @@ fn a_cluster_of_0_3_with_nodes_is_upgraded_host_by_host_and_no_pod_restarts() {
         .form_from(&(cluster.spec().yaml() + &cluster.node_sections("controlPlane: schedulable")));
     cluster.join_nodes();
     cluster.deploy_client_pods();
+    upgrade_without_restarts(&mixed, Version::V0_3, 0);
+    the_plan_points_to_newer_patch_releases(cluster);
+}
+
+#[test]
+fn a_cluster_of_0_4_with_fencing_and_a_service_at_the_vip_is_upgraded_and_no_pod_restarts() {
+    let mixed = MixedCluster::boot_with_nodes("e2eupnodes4", HOSTS, 2, Version::V0_4);
+    let cluster = &mixed.cluster;
+    let fencing = Fencing::start(cluster).unwrap();
+    // The taint keeps the StatefulSet on the nodes, which have BMCs.
+    let fields = format!(
+        "controlPlane: tainted, {}",
+        Fencing::field(Duration::from_mins(1))
+    );
+    let spec = with_service_ports(&cluster.spec().yaml(), &[80]) + &cluster.node_sections(&fields);
+    // That field requires feature level 4.
+    cluster.form_from(&spec.replace("startupGrace: 1m, ", ""));
+    cluster.join_nodes();
+    cluster.deploy_shop();
+    let database = StatefulWriter::deploy(cluster).unwrap();
+    let instance = database.await_write().unwrap();
+    cluster
+        .khactl("cp1", &["node", "check-fencing", &instance.node])
+        .ok();
+
+    // The applications are web-n1, web-n2 and db-0.
+    let traffic =
+        cluster.shop_traffic_during(|| upgrade_without_restarts(&mixed, Version::V0_4, 3));
+    cluster.step(&format!(
+        "the Service at the VIP during the upgrade: {traffic:.2?}"
+    ));
+    // A request that is in flight when the VIP moves is reset.
+    assert!(
+        traffic.outage <= SERVICE_OUTAGE && traffic.failed <= traffic.succeeded / 100,
+        "{traffic:?}"
+    );
+    cluster.await_shop();
+
+    // Every khad has just restarted, so the default grace would delay the fence by minutes.
+    cluster.step("a fencing setting of level 4 is accepted, and no node was fenced so far");
+    cluster.write("cp1", SPEC, &spec);
+    cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
+    cluster.await_nodes(&ALL);
+    assert_eq!(database.await_write().unwrap(), instance);
+    for node in &ALL[HOSTS..] {
+        assert_eq!(fencing.bmc(node).requests().unwrap(), [""; 0], "{node}");
+    }
+    cluster.step("the upgraded cluster fences a lost node");
+    fencing.survive(&database, NodeLoss::Partition).unwrap();
+}
+
+/// Upgrades every host and raises the feature level. `applications` is the number of Pods besides the add-ons and the clients.
+fn upgrade_without_restarts(mixed: &MixedCluster, released: Version, applications: usize) {
+    let cluster = &mixed.cluster;
     cluster.await_client_pods(&ALL);
     for host in ALL {
-        await_khanode(cluster, host, Version::V0_3);
+        await_khanode(cluster, host, released);
     }
     let before = until(
         "each node runs kube-proxy and a client, and CoreDNS has spread",
@@ -27,7 +87,8 @@ fn a_cluster_of_0_3_with_nodes_is_upgraded_host_by_host_and_no_pod_restarts() {
             let dns: BTreeSet<_> = cluster.dns_nodes().into_iter().collect();
             let pods = containers(cluster);
             let running = pods.iter().all(|pod| pod.contains("containerd://"));
-            (running && dns.len() == 2 && pods.len() == 2 * ALL.len() + 2).then_some(pods)
+            (running && dns.len() == 2 && pods.len() == 2 * ALL.len() + 2 + applications)
+                .then_some(pods)
         },
     );
     let clients = || ALL.map(|host| cluster.client_pod(host));
@@ -49,7 +110,7 @@ fn a_cluster_of_0_3_with_nodes_is_upgraded_host_by_host_and_no_pod_restarts() {
     let upgrade = |host: &str| {
         step(&format!("the upgrade of {host}"), &[host], &|| {
             if ALL[..HOSTS].contains(&host) {
-                replace(&mixed, host, Version::Current);
+                replace(mixed, host, Version::Current);
             } else {
                 mixed.install(host, Version::Current);
             }
@@ -67,7 +128,7 @@ fn a_cluster_of_0_3_with_nodes_is_upgraded_host_by_host_and_no_pod_restarts() {
         upgrade(host);
     }
     // Only members hold the level back.
-    step("the change of level beside a node of 0.3.0", &ALL, &|| {
+    step("the change of level beside an old node", &ALL, &|| {
         cluster
             .khactl("cp1", &["upgrade", "features", "--yes"])
             .ok();
@@ -84,7 +145,6 @@ fn a_cluster_of_0_3_with_nodes_is_upgraded_host_by_host_and_no_pod_restarts() {
     });
     assert_eq!(containers(cluster), before);
     assert_eq!(writer.verify(cluster).1, [""; 0], "acknowledged and lost");
-    the_plan_points_to_newer_patch_releases(cluster);
 }
 
 fn the_plan_points_to_newer_patch_releases(cluster: &Cluster) {
@@ -107,21 +167,23 @@ fn await_khanode(cluster: &Cluster, host: &str, version: Version) {
     });
 }
 
-/// A line for each Pod of a DaemonSet or a Deployment. It changes when a container stops or restarts, or the Pod is deleted.
+/// A line for each Pod that has a controller or serves `shop`. It changes when a container stops or restarts, or the Pod is deleted.
 #[track_caller]
 fn containers(cluster: &Cluster) -> Vec<String> {
     let list = cluster.object(&["pods", "--all-namespaces"]);
     let pods = list["items"].as_array().expect("a list").iter();
-    pods.filter(|pod| pod["metadata"]["ownerReferences"].is_array())
-        .map(|pod| {
-            let (metadata, container) = (&pod["metadata"], &pod["status"]["containerStatuses"][0]);
-            format!(
-                "{} {} {} {}",
-                metadata["name"],
-                metadata["deletionTimestamp"],
-                container["containerID"],
-                container["state"]
-            )
-        })
-        .collect()
+    pods.filter(|pod| {
+        pod["metadata"]["ownerReferences"].is_array() || pod["metadata"]["labels"]["app"] == "web"
+    })
+    .map(|pod| {
+        let (metadata, container) = (&pod["metadata"], &pod["status"]["containerStatuses"][0]);
+        format!(
+            "{} {} {} {}",
+            metadata["name"],
+            metadata["deletionTimestamp"],
+            container["containerID"],
+            container["state"]
+        )
+    })
+    .collect()
 }
