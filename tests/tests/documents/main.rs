@@ -302,7 +302,7 @@ fn links(prose: &str) -> Vec<String> {
         .collect()
 }
 
-/// Whether the page only keeps a path working that a released version prints.
+/// Whether the page only exists because the alert rules of a released version link to it.
 fn has_moved(page: &Path) -> bool {
     fs::read_to_string(page).is_ok_and(|text| text.contains("\nThis page has moved to ["))
 }

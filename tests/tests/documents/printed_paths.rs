@@ -1,5 +1,5 @@
 //! Released binaries, alerts and playbooks print paths into the manual, so those pages and headings must stay. A page that moves
-//! leaves one behind that links to it, with the same headings.
+//! gets a redirect in docs/book.toml. If a released alert rule links to it, a file with the same headings stays behind instead.
 
 use super::{anchors, entries, files, has_moved, read, root};
 
@@ -102,9 +102,14 @@ const NAMED_BY_0_3_0: &[&str] = &[
 #[test]
 fn paths_named_by_released_versions_resolve() {
     for target in NAMED_BY_0_2_0.iter().chain(NAMED_BY_0_3_0) {
-        assert!(resolves(target), "a released version names docs/{target}");
+        assert!(
+            resolves(target) || redirect_resolves(target),
+            "a released version names docs/{target}"
+        );
     }
-    assert!(!resolves("missing.md") && !resolves("backup.md#missing"));
+    assert!(resolves("runbooks.md"), "released alert rules link to it");
+    assert!(!resolves("missing.md") && !resolves("runbooks.md#missing"));
+    assert!(!redirect_resolves("missing.md") && !redirect_resolves("backup.md#missing"));
 }
 
 #[test]
@@ -135,6 +140,19 @@ fn paths_named_by_the_sources_resolve() {
     assert!(seen > 30, "only {seen} paths found");
     // Messages name this section by its title.
     assert!(resolves("recovering/repair.md#members-that-differ"));
+}
+
+/// Whether the book redirects the target to a page and a heading that exist.
+fn redirect_resolves(target: &str) -> bool {
+    let book = read(&root().join("docs/book.toml")).replace(".html", ".md");
+    let destination = |from: &str| {
+        let (_, rest) = book.split_once(&format!("\n\"/docs/{from}\" = \""))?;
+        rest.split('"').next().map(str::to_owned)
+    };
+    let (page, anchor) = target.split_once('#').unwrap_or((target, ""));
+    destination(target)
+        .or_else(|| destination(page).map(|moved| format!("{moved}#{anchor}")))
+        .is_some_and(|moved| resolves(&moved))
 }
 
 fn resolves(target: &str) -> bool {
