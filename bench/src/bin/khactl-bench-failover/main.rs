@@ -1,4 +1,4 @@
-//! `make bench-failover`: injects the same faults into three keepalived configurations and two khactl profiles, and measures the effect
+//! `make bench-failover`: injects the same faults into keepalived with haproxy and two khactl profiles, and measures the effect
 //! on a client.
 //!
 //! The results never fail the run. The tests assert the guarantees.
@@ -69,8 +69,14 @@ struct Arguments {
     /// Measure only these faults
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT")]
     only: Vec<Fault>,
-    /// Measure only these contenders
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "CONTENDER")]
+    /// Measure these contenders; several keepalived configurations run concurrently, which can overstate their outages
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        value_name = "CONTENDER",
+        default_values = ["keepalived-haproxy", "khactl-lan", "khactl-fast"]
+    )]
     contenders: Vec<Contender>,
     /// Where the trials are kept (default: in the cache)
     #[arg(long, value_name = "FILE")]
@@ -172,18 +178,16 @@ fn wanted(arguments: &Arguments) -> anyhow::Result<Wanted> {
     if arguments.rounds == 0 {
         bail!("there is no round to measure: give 1 or more");
     }
-    let or_all = |some: &[Contender]| {
-        Contender::ALL
-            .into_iter()
-            .filter(|one| some.is_empty() || some.contains(one))
-            .collect()
-    };
+    let contenders = Contender::ALL
+        .into_iter()
+        .filter(|one| arguments.contenders.contains(one))
+        .collect();
     let faults = Fault::ALL
         .into_iter()
         .filter(|fault| arguments.only.is_empty() || arguments.only.contains(fault))
         .collect();
     Ok(Wanted {
-        contenders: or_all(&arguments.contenders),
+        contenders,
         faults,
         rounds: arguments.rounds,
     })
@@ -239,9 +243,13 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_wanted_by_default_and_parts_by_name() {
+    fn one_keepalived_is_wanted_by_default_and_others_by_name() {
         let all = wanted(&parse("khactl-bench-failover --rounds 20")).unwrap();
-        assert_eq!((all.contenders.len(), all.faults.len()), (5, 16));
+        assert_eq!((all.contenders.len(), all.faults.len()), (3, 16));
+        assert_eq!(all.contenders[0], Contender::KeepalivedHaproxy);
+        let other = parse("khactl-bench-failover --contenders keepalived-usual --rounds 1");
+        let other = wanted(&other).unwrap();
+        assert_eq!(other.contenders, [Contender::KeepalivedUsual]);
         let part =
             "khactl-bench-failover --only host-lost,cut-off --contenders khactl-fast --rounds 3";
         let part = wanted(&parse(part)).unwrap();
