@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube node-binaries build cargo-config lab-build lab test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 test-arm64 docs machine-test machine-test-node vagrant-test
+.PHONY: help setup setup-build rocksdb kube node-binaries build cargo-config lab-build lab test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint audit verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 release release-test test-arm64 docs machine-test machine-test-node vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -36,6 +36,7 @@ SHELLCHECKED := .ci/run scripts/arm64 scripts/node-binaries scripts/rocksdb scri
   packaging/fence-agent scripts/bmc tests/bmc/recipe.sh tests/storage/prepare.sh \
   tests/tests/e2e/firewalld.sh tests/tests/e2e/nodes/registries.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
+  scripts/release scripts/release-* scripts/workflow-lint \
   scripts/conformance scripts/debian-packages scripts/machine-* tests/conformance/*.sh scripts/vagrant scripts/vagrant-docker vagrant/docker/boot vagrant/docker/install-packages
 KHACTL_NODES ?= $(or $(KHACTL_WORKERS),2)
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
@@ -93,7 +94,7 @@ fix: rocksdb ## format the code, apply automatic lint fixes and regenerate docs/
 
 	@$(ENV); KHACTL_WRITE_REFERENCE=1 cargo test --locked --quiet --workspace --test documents -- reference
 
-lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their book, playbooks
+lint: rocksdb ## read-only checks: format, lints, workflows, dependencies, docs and their book, playbooks
 	@scripts/setup verify
 	@echo "lint: format"
 	@$(ENV); cargo fmt --all --check
@@ -101,13 +102,16 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@$(ENV); cargo clippy --locked --workspace --test '*' -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
-	@scripts/python-lint scripts/bench-backup.py crates/lab/src/impair/delay.py tests/bmc/simulator.py tests/storage/driver.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,fencing join node node_settings routed) tests/conformance/*.py
+	@scripts/python-lint packaging/sbom.py scripts/bench-backup.py crates/lab/src/impair/delay.py tests/bmc/simulator.py tests/storage/driver.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,fencing join node node_settings routed) tests/conformance/*.py
 	@python3 -B tests/conformance/report_test.py --quiet
 	@scripts/vocabulary
 	@scripts/browser lint
 	@scripts/monitoring-lint
+	@scripts/workflow-lint
 	@echo "lint: dependencies"
 	@$(ENV); cargo deny --locked --log-level warn check bans licenses sources
+	@$(ENV); if compgen -G "$${CARGO_HOME:-$$HOME/.cargo}/advisory-dbs/*/crates" >/dev/null; then cargo deny --locked check --disable-fetch advisories; \
+	  else echo "lint: advisories are skipped until 'make audit' has downloaded their database"; fi
 	@$(ENV); scripts/layers
 	@echo "lint: docs"
 	@$(ENV); RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items --quiet
@@ -115,6 +119,10 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@echo "lint: rollout"
 	@scripts/ansible lint
 	@scripts/vagrant check
+
+audit: ## download the RustSec database, and check the dependencies for security advisories
+	@scripts/setup verify
+	@$(ENV); cargo deny --locked check advisories
 
 verify: lint ## run lint and the tests that do not need root
 	@echo "verify: tests that do not need root"
@@ -135,6 +143,15 @@ package: setup-build ## build the release .deb, RPM and tarball into packages/ i
 package-arm64: ## cross-compile the packages for arm64 into arm64/packages/ in the cache
 	@scripts/setup arm64
 	@scripts/arm64 package
+
+# A wrong tag or a missing changelog section fails before the build.
+release: ## write the packages, a bill of materials, checksums and release notes into release/ in the cache
+	@scripts/release notes >/dev/null
+	@$(MAKE) --no-print-directory package
+	@scripts/release collect
+
+release-test: setup node-binaries ## install the files of `make release` on test hosts, create a cluster from a local mirror and check it (as root)
+	@scripts/release-test
 
 ##@ Longer tests
 
