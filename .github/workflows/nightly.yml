@@ -9,6 +9,12 @@ permissions:
   contents: read
 
 jobs:
+  audit:
+    uses: ./.github/workflows/run.yml
+    with:
+      command: make audit
+      minutes: 30
+
   test-all:
     uses: ./.github/workflows/run.yml
     with:

@@ -10,13 +10,20 @@ on:
       minutes:
         type: number
         default: 360
+      runner:
+        type: string
+        default: ubuntu-24.04
+      release-artifact:
+        description: The name under which to keep the files of `make release`
+        type: string
+        default: ""
 
 permissions:
   contents: read
 
 jobs:
   run:
-    runs-on: ubuntu-24.04
+    runs-on: ${{ inputs.runner }}
     timeout-minutes: ${{ inputs.minutes }}
     container:
       image: debian:12
@@ -40,3 +47,9 @@ jobs:
         env:
           COMMAND: ${{ inputs.command }}
         run: git config --global --add safe.directory "$PWD" && bash -euo pipefail -c "$COMMAND"
+      - if: inputs.release-artifact != ''
+        uses: actions/upload-artifact@v4
+        with:
+          name: ${{ inputs.release-artifact }}
+          path: /cache/release
+          if-no-files-found: error
