@@ -91,11 +91,14 @@ pub(super) fn helper_image(spec: &ClusterSpec, addon: &LocalStorageSpec) -> Stri
 /// The provisioner reads it from the API when it starts. A helper Pod runs one of the scripts on the volume's node.
 fn config(image: &str) -> Value {
     let paths = json!({"nodePathMap": [{"node": "DEFAULT_PATH_FOR_NON_LISTED_NODES", "paths": [DIRECTORY]}]});
+    // The provisioner reads the log of the container with this name. SELinux gives a volume's files the categories of their Pod, so a
+    // confined helper could not delete them.
     let helper = json!({"spec": {
+        "securityContext": {"seLinuxOptions": {"type": "spc_t"}},
         "priorityClassName": "system-node-critical",
         "automountServiceAccountToken": false,
         "tolerations": [{"operator": "Exists"}],
-        "containers": [{"name": "helper", "image": image, "imagePullPolicy": "IfNotPresent"}],
+        "containers": [{"name": "helper-pod", "image": image, "imagePullPolicy": "IfNotPresent"}],
     }});
     // A Pod may run as any user, so only the parent directory can keep the host's users out.
     json!({
@@ -167,6 +170,14 @@ mod tests {
             let spec = spec("v1.34.3", "", &format!("addons: {{{addons}}}"));
             assert_eq!(images(&spec).join(" "), expected);
         }
+    }
+
+    #[test]
+    fn the_helper_has_upstreams_container_name_and_may_delete_labeled_files() {
+        let data = config("own:1");
+        let helper = data["helperPod.yaml"].as_str().unwrap();
+        assert!(helper.contains("name: helper-pod"), "{helper}");
+        assert!(helper.contains("type: spc_t"), "{helper}");
     }
 
     #[test]
