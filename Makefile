@@ -175,6 +175,7 @@ test-bench: setup rocksdb ## unit tests of the benchmarks, which `make test` doe
 
 test-upgrade: setup rocksdb kube ## upgrade a cluster from each released khactl one host at a time, then downgrade it
 	@scripts/released
+	@scripts/bmc setup
 	@scripts/test '$(UPGRADE)'
 
 test-rollout: setup rocksdb kube ## test the packages, the playbooks and the quick start on hosts with systemd
