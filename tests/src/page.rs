@@ -1,4 +1,4 @@
-//! The commands of the quick start, as its reader types them.
+//! The commands of a page of the manual, as its reader types them.
 
 use std::fs;
 
@@ -12,13 +12,19 @@ pub struct Block {
     pub script: String,
 }
 
-/// The blocks of one section.
+/// The blocks of one section of the quick start.
 #[track_caller]
 pub fn quick_start(section: &str) -> Vec<Block> {
-    let page = repository().join("docs/getting-started/quick-start.md");
+    page_blocks("docs/getting-started/quick-start.md", section)
+}
+
+/// The blocks of one section of the page at this path in the repository.
+#[track_caller]
+pub fn page_blocks(path: &str, section: &str) -> Vec<Block> {
+    let page = repository().join(path);
     let text = fs::read_to_string(page).expect("the page");
     let Some((_, rest)) = text.split_once(&format!("\n## {section}\n")) else {
-        panic!("the quick start has no section {section:?}");
+        panic!("{path} has no section {section:?}");
     };
     let section = rest.split("\n## ").next().unwrap_or(rest);
     section

@@ -107,7 +107,7 @@ fn long_a_failed_rehearsal_changes_nothing_and_one_command_upgrades_from_a_mirro
 }
 
 /// Serves the bundles under test on cp1's loopback interface.
-fn mirror(cluster: &Cluster, scratch: &Path) -> Mirror {
+pub(super) fn mirror(cluster: &Cluster, scratch: &Path) -> Mirror {
     let mirror = Mirror::serve(scratch, "127.0.0.1", |binary| {
         cluster.host("cp1").exec(binary).expect("a running host")
     });
