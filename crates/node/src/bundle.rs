@@ -1,7 +1,7 @@
 //! Fetches node bundles from the leader, replaces their damaged files, and selects the active one.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +29,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The inode and change time that each file had when its digest was right.
 type Verified = BTreeMap<PathBuf, (u64, i64, i64)>;
+
+fn stamp_of(file: &Metadata) -> (u64, i64, i64) {
+    (file.ino(), file.ctime(), file.ctime_nsec())
+}
 
 pub(crate) fn directory(config: &Config, digest: &str) -> PathBuf {
     config.data("bundles").join(digest)
@@ -93,7 +97,11 @@ pub(crate) async fn run(node: Arc<Node>) {
             let mut error = None;
             for digest in &digests {
                 discard_damaged(&node.config, digest, &mut verified).await;
+                let is_new = !directory(&node.config, digest).exists();
                 let fetched = Box::pin(fetch(&node, channel.clone(), digest)).await;
+                if is_new && fetched.is_ok() {
+                    note_verified(&node.config, digest, &mut verified);
+                }
                 error = error.or(fetched.err());
             }
             let failed = error.is_some();
@@ -111,13 +119,25 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
+/// A new bundle's installation has checked every digest. Reading the files again would slow down the import of its images.
+fn note_verified(config: &Config, digest: &str, verified: &mut Verified) {
+    verified.retain(|known, _| known.exists());
+    let entries = manifest(config, digest).map(|manifest| manifest.programs);
+    for entry in entries.unwrap_or_default().into_values() {
+        let path = directory(config, digest).join(&entry.file);
+        if let Ok(file) = path.metadata() {
+            verified.insert(path, stamp_of(&file));
+        }
+    }
+}
+
 /// Reads each file once after khanode's start, and again when it has changed.
 async fn discard_damaged(config: &Config, digest: &str, verified: &mut Verified) {
     let entries = manifest(config, digest).map(|manifest| manifest.programs);
     for entry in entries.unwrap_or_default().into_values() {
         let path = directory(config, digest).join(&entry.file);
         let Ok(file) = path.metadata() else { continue };
-        let stamp = (file.ino(), file.ctime(), file.ctime_nsec());
+        let stamp = stamp_of(&file);
         if verified.get(&path) == Some(&stamp) {
             continue;
         }
