@@ -132,7 +132,7 @@ pub(crate) async fn run(
     let member = match (member, import) {
         (Some(member), _) if member.cluster.state().cluster.is_some() => member,
         (member, Some(import)) => {
-            let (seed, data) = import.prepare(agent, &progress).await?;
+            let (seed, data) = Box::pin(import.prepare(agent, &progress)).await?;
             create_cluster(agent, actor, &spec, (seed, Some(data)), member, &progress).await?
         }
         (member, None) => {
