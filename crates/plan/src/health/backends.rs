@@ -8,7 +8,7 @@ use khactl_model::health::{Avoided, Observation};
 use khactl_model::state::{ClusterState, Host, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::demand::{is_loaded, is_slow};
+use super::demand::{cpu_wait_ms, is_loaded, is_slow};
 use super::report::host_text;
 use super::{Cause, Health};
 
@@ -160,6 +160,10 @@ impl Backends {
         };
         if found.demand.is_none() || is_silent {
             return health.is_paused;
+        }
+        // Its probes time out by themselves. If only this host lacks CPU time, its server is evicted instead.
+        if cpu_wait_ms(found) >= FAILING_MS {
+            return true;
         }
         let is_idle = !is_loaded(&health.observations, found);
         let leaderless = self.leaderless_since_ms.get(&host.id);

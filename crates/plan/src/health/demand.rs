@@ -23,6 +23,9 @@ const STRAINED_MS: u64 = 100;
 /// So many open requests of one user are load, even if a CPU limit keeps the server from doing more work than its peers.
 const FLOOD_REQUESTS: u32 = 40;
 
+/// A probe that has failed is repeated on a new TLS connection, and the agent waits for the CPU at each step.
+const WAKEUPS_PER_PROBE: u64 = 40;
+
 /// Turns the readings of one process into rates. Times are milliseconds of CLOCK_BOOTTIME.
 #[derive(Debug, Clone, Default)]
 pub struct Meter(VecDeque<(u64, Activity)>);
@@ -100,6 +103,14 @@ pub(super) fn is_loaded(all: &Observations, host: &Observation) -> bool {
         ))
     }) || is_flooded(host)
         || (exceeds(HEAVY) && others().all(|other| other.check_ms >= SLOW_MS))
+}
+
+/// For how long the host's lack of CPU time may hold up a probe that its agent sends or answers.
+pub(super) fn cpu_wait_ms(host: &Observation) -> u64 {
+    host.cpu.map_or(0, |cpu| {
+        let each_ms = u64::from(cpu.median_us.saturating_sub(OVERLOAD_US)) / 1_000;
+        each_ms * WAKEUPS_PER_PROBE + u64::from(cpu.late_ms)
+    })
 }
 
 /// Whether that load also explains late timers on the host.

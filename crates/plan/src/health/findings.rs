@@ -8,6 +8,7 @@ use khactl_model::spec::ValidSpec;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Observations;
+use super::demand::cpu_wait_ms;
 use super::fault::{Cause, ClientFault, LinkFault, Port, Slowness, Traffic};
 use super::marks::Finding;
 use super::samples::WINDOW_MS;
@@ -273,7 +274,9 @@ fn unreachable(a: &Seen<'_>, b: &Seen<'_>, api_failing_ms: u64) -> Option<LinkFa
             Port::Etcd => (link.etcd.failing_ms, up.etcd_ms),
             Port::Api => (link.api_failing_ms, up.api_ms),
         };
+        // The time in which the agents could not run says nothing about the link. A real fault outlasts it.
         from.overlap_ms(own_ms, to, open_ms)
+            .saturating_sub(cpu_wait_ms(from.observation) + cpu_wait_ms(to.observation))
     };
     let fails = |port: Port, limit_ms: u64| {
         directions().any(|(from, link, to)| failing_ms(port, from, link, to) >= limit_ms)

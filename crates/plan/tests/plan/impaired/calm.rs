@@ -7,13 +7,14 @@ use khactl_model::facts::{CauseFact, ComponentState, CrashFact};
 use khactl_model::health::Demand;
 use khactl_plan::effect::Effect;
 use khactl_plan::health::{
-    Cause, Health, Mark, MovableRole, Need, Overload, Slowness, Succession, Traffic, successor,
+    Backends, BackendsCx, Cause, Health, Mark, MovableRole, Need, Overload, Slowness, Succession,
+    Traffic, successor,
 };
 use khactl_plan::{ClusterCx, plan_cluster};
 use std::sync::Arc;
 
 use super::after;
-use super::world::Fault::Disk;
+use super::world::Fault::{Cpu, Disk, EtcdPort, Mtu};
 use crate::fake::FakeCluster;
 
 fn overloaded() -> Health {
@@ -47,6 +48,39 @@ fn a_slow_api_server_is_avoided_and_moves_no_role() {
     assert_eq!(health.next_leader(state, Traffic::Etcd, 1), None);
     assert_eq!(health.next_leader(state, Traffic::Agents, 1), None);
     assert_eq!(health.blocks_stop(state, 2), None);
+}
+
+#[test]
+fn probes_that_time_out_for_lack_of_cpu_time_blame_no_link_unless_that_lasts() {
+    let starved = [Cpu(1), Cpu(2), Cpu(3)];
+    for kind in [Mtu, EtcdPort] {
+        let mut world = after(&starved, false);
+        world.set(&[&starved[..], &[kind(1, 2), kind(1, 3)]].concat());
+        world.pass(7_000);
+        assert!(world.health.values().all(|health| health.links.is_empty()));
+        assert_eq!(world.holder, 1);
+        world.pass(7_000);
+        assert_ne!(world.holder, 1);
+    }
+}
+
+#[test]
+fn an_agent_that_lacks_cpu_time_gives_no_reason_to_reset_connections() {
+    for (faults, is_spared) in [(&[][..], false), (&[Cpu(1), Cpu(2), Cpu(3)], true)] {
+        let world = after(faults, false);
+        let mut health = world.health[&1].clone();
+        let second = Arc::make_mut(&mut health.observations.get_mut(&2).unwrap().0);
+        (second.demand, second.etcd) = (Some(Demand::default()), None);
+        let cx = BackendsCx {
+            health: &health,
+            state: &world.cluster.state,
+            own_id: 1,
+            silent: &[].into(),
+            now_ms: world.now_ms,
+        };
+        let treatment = Backends::default().decide(&cx, |_, _, _| true);
+        assert_eq!(treatment.spared.contains(&2), is_spared);
+    }
 }
 
 #[test]
