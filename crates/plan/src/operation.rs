@@ -46,7 +46,9 @@ pub use join::{BUNDLE, VANISHED_MS};
 pub use node_images::lacking_images;
 pub use node_rollout::retry_node_rollout;
 pub use node_turns::awaits_first_report;
-pub use reboot::{RebootSelection, begin_reboot, confirm_reboot, planned_reboots, reboot_targets};
+pub use reboot::{
+    RebootSelection, begin_reboot, confirm_reboot, planned_reboots, reboot_targets, skipped_reboots,
+};
 pub use repair::{RepairRefusal, begin_repair, is_evicted};
 pub use restart::{begin_restart, check_restart};
 pub use restore::BYTES;

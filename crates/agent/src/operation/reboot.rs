@@ -5,7 +5,7 @@ use khactl_model::command::{Command, OperationKind};
 use khactl_model::state::ClusterState;
 use khactl_plan::operation::{
     RebootSelection, RestartVerdict, awaits_first_report, begin_reboot, confirm_reboot,
-    planned_reboots, reboot_targets,
+    planned_reboots, reboot_targets, skipped_reboots,
 };
 use khactl_plan::spec::features::Requirement;
 use khactl_proto::v1;
@@ -39,6 +39,12 @@ pub(crate) async fn run(
     let (progress, cluster) = (Progress::new(sender), &member.cluster);
     let own = cluster.record.host_name.as_str();
     require_level(member).await?;
+    // Only the leader knows which hosts it cannot ask whether they need a reboot.
+    if request.if_required
+        && let Ok(planned) = plan(member, request).await
+    {
+        warn_of_skipped(&progress, &planned).await;
+    }
     let message = v1::BeginRebootRequest {
         reboot: Some(request.clone()),
         actor: actor.to_owned(),
@@ -61,11 +67,7 @@ pub(crate) async fn run(
         return Ok(());
     };
     let begun = describe(&state, request, id, reboot_targets(record));
-    if !begun.skipped.is_empty() {
-        let skipped = begun.skipped.join(", ");
-        let text = format!("skipped, because silent or in maintenance: {skipped}");
-        progress.warn("check", &text).await;
-    }
+    warn_of_skipped(&progress, &begun).await;
     if begun.hosts.iter().any(|host| host == own) {
         let text = format!(
             "the reboot of {own} ends this command, but not the operation; `khactl operation show {id}` shows its result"
@@ -77,6 +79,14 @@ pub(crate) async fn run(
         .await?;
     progress.done("the hosts have rebooted").await;
     Ok(())
+}
+
+async fn warn_of_skipped(progress: &Progress<'_>, plan: &v1::RebootPlan) {
+    if !plan.skipped.is_empty() {
+        let skipped = plan.skipped.join(", ");
+        let text = format!("skipped, because silent or in maintenance: {skipped}");
+        progress.warn("check", &text).await;
+    }
 }
 
 /// Asks the leader what [`run`] would do.
@@ -201,7 +211,10 @@ pub(crate) async fn check(
     }
     match with_cluster_cx(member, CONTEXT, |cx| begin_reboot(cx, &selection))? {
         Ok(command) => {
-            let plan = describe(&state, request, 0, command.iter().flat_map(planned_reboots));
+            let mut plan = describe(&state, request, 0, command.iter().flat_map(planned_reboots));
+            if request.all {
+                plan.skipped = with_cluster_cx(member, CONTEXT, skipped_reboots)?;
+            }
             Ok((plan, command))
         }
         Err(RestartVerdict::Safe) => Ok((v1::RebootPlan::default(), None)),

@@ -74,6 +74,16 @@ impl RebootSelection<'_> {
     }
 }
 
+/// The hosts that a reboot of all hosts leaves out: silent nodes, and those in maintenance.
+pub fn skipped_reboots(cx: &ClusterCx<'_>) -> Vec<String> {
+    let nodes = &cx.state.nodes;
+    let silent = nodes.records.keys().filter(|name| {
+        !cx.state.hosts.contains_key(*name) && cx.nodes.report(name, cx.now_ms).is_none()
+    });
+    let names: BTreeSet<&String> = silent.chain(nodes.maintenance.keys()).collect();
+    names.into_iter().cloned().collect()
+}
+
 /// The command that begins a reboot; `None` if no host needs one. The error is never [`RestartVerdict::Safe`].
 pub fn begin_reboot(
     cx: &ClusterCx<'_>,
@@ -102,6 +112,11 @@ pub fn begin_reboot(
                 (report.reboot_required, report.can_reboot)
             }
             (None, Some(report)) => (report.reboot_required, report.can_reboot),
+            (None, None) if selection.if_required && node_turns::awaits_first_report(cx, name) => {
+                return Err(RestartVerdict::Unsafe(format!(
+                    "{name} has not yet told the new leader whether it needs a reboot"
+                )));
+            }
             (None, None) if all => continue,
             (None, None) => return Err(RestartVerdict::Unsafe(node_turns::silent(name))),
         };

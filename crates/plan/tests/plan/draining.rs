@@ -4,7 +4,9 @@ use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind as Kind, UpgradeCommand};
 use khactl_model::component::ComponentName::Etcd;
 use khactl_model::state::{OperationState, RecordCommand, TurnCommand};
-use khactl_plan::operation::{RebootSelection, abort, lacking_images, retry_node_rollout};
+use khactl_plan::operation::{
+    RebootSelection, abort, lacking_images, retry_node_rollout, skipped_reboots,
+};
 
 use crate::engine::begin;
 use crate::fake::FakeCluster;
@@ -46,6 +48,24 @@ fn a_reboot_selects_its_hosts_and_ends_with_the_one_that_follows_it() {
     assert!(cluster.leader_id != 1 && cluster.etcd_leader != 1 && cluster.state.is_drained(1));
     finish(&mut cluster);
     assert_eq!(cluster.nodes.rebooted, ["n2", "cp1", "cp2"]);
+}
+
+#[test]
+fn a_node_that_has_not_reported_is_not_taken_to_need_no_reboot() {
+    let mut cluster = with_nodes(1);
+    cluster.set_maintenance("n3", true);
+    let (_, at_ms) = cluster.nodes.facts.reports.remove("n2").unwrap();
+    cluster.nodes.facts.since_ms = at_ms;
+    let selection = RebootSelection {
+        if_required: true,
+        ..RebootSelection::default()
+    };
+    assert_eq!(
+        cluster.reboot(&selection).unwrap_err(),
+        codes::REBOOT_UNSAFE
+    );
+    let skipped = cluster.with_reports(&cluster.reports(), skipped_reboots);
+    assert_eq!(skipped, ["n2", "n3"]);
 }
 
 #[test]
