@@ -171,8 +171,14 @@ pub(super) fn complete(status: &mut ClusterStatus, member: &Member, spec: &Clust
             .sets
             .get(name)
             .filter(|(revision, _)| *revision == set.revision);
+        let mut failure = seen.and_then(|(_, objects)| failed(name, objects));
+        // A new leader keeps its predecessor's finding until it has tried the set itself.
+        if seen.is_none_or(|(_, objects)| objects.iter().any(|object| object.state.is_open())) {
+            let alerts = member.monitoring.alerts.borrow();
+            failure = failure.or_else(|| alerts.firing_problem(codes::OBJECT_NOT_APPLIED, name));
+        }
+        status.problems.extend(failure);
         if let Some((_, objects)) = seen {
-            status.problems.extend(failed(name, objects));
             status.advisories.extend(kept(name, objects));
             status.problems.extend(contested(name, objects));
         }

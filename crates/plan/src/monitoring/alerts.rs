@@ -288,6 +288,16 @@ impl Ledger {
         firing
     }
 
+    /// The problem of the firing alert with this code and subject.
+    pub fn firing_problem(&self, code: &str, subject: &str) -> Option<Problem> {
+        let alerts = self.alerts.values();
+        alerts
+            .filter(|alert| alert.phase == Phase::Firing)
+            .map(|alert| &alert.problem)
+            .find(|problem| problem.code == code && problem.subject == subject)
+            .cloned()
+    }
+
     /// Whether an alert with one of these codes is firing.
     pub fn is_firing(&self, codes: &[&str]) -> bool {
         let mut alerts = self.alerts.values();

@@ -37,9 +37,13 @@ pub(super) fn check(cluster: &Cluster, webhook: &Webhook) {
         let copy = cluster
             .run(next, "cat", &["/var/lib/khactl/state/alerts.json"])
             .stdout;
-        (copy.contains("//first") && copy.contains("//second")).then_some(())
+        let ledger: serde_json::Value = serde_json::from_str(&copy).ok()?;
+        let is_firing = |key: &str| ledger["with_subject"][key]["phase"] == "firing";
+        (is_firing("KHA3203//first") && is_firing("KHA3203//second")).then_some(())
     });
     cluster.khactl(next, &["leader", "transfer", next]).ok();
+    let status = cluster.khactl(next, &["status"]).stdout;
+    assert_eq!(status.matches("KHA3203").count(), 2, "{status}");
     for set in ["first", "second"] {
         let statuses = webhook.statuses(&fingerprint(set));
         assert!(
