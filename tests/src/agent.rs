@@ -49,11 +49,7 @@ impl Cluster {
             Err(error) => panic!("{error}"),
         };
         start
-            .args([
-                "-c",
-                r#"setsid "$@" </dev/null >>/var/log/khactl/khad.log 2>&1 &"#,
-                "sh",
-            ])
+            .args(["-c", khactl_lab::START_AGENT, "sh"])
             .arg(format!("{BINARIES_DIR}/khad"))
             .args(["--host-name", name, "--advertise-address", address])
             .envs(env.iter().copied())

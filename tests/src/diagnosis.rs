@@ -59,7 +59,8 @@ pub(crate) fn print(cluster: &Cluster) {
             host.addresses().unwrap_or_default()
         );
         if host.power() == Power::On {
-            print_status(host);
+            print_command(host, &["status"]);
+            print_command(host, &["events", "--host", host.name(), "--limit=60"]);
         }
         print_logs(host.name(), &host.log_dir());
         // The errors of a requested reboot.
@@ -68,19 +69,20 @@ pub(crate) fn print(cluster: &Cluster) {
     repeat_failures();
 }
 
-fn print_status(host: &LabHost) {
+fn print_command(host: &LabHost, arguments: &[&str]) {
     let Ok(mut command) = host.exec("timeout") else {
         return;
     };
-    command.args([&format!("{}", STATUS_TIMEOUT.as_secs()), "khactl", "status"]);
-    let mut running = Running::start("khactl status", command);
+    command.args([&format!("{}", STATUS_TIMEOUT.as_secs()), "khactl"]);
+    command.args(arguments);
+    let mut running = Running::start("khactl", command);
     let ended = try_until(STATUS_TIMEOUT * 2, || running.has_exited().then_some(()));
     match ended {
         Some(()) => {
             let outcome = running.wait(STATUS_TIMEOUT);
             eprintln!("{}\n{}", outcome.stdout, outcome.stderr);
         }
-        None => eprintln!("khactl status does not end"),
+        None => eprintln!("khactl {} does not end", arguments[0]),
     }
 }
 

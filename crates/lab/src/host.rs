@@ -47,6 +47,10 @@ const MOUNT_POINTS: [&str; 4] = [
     "/opt/khactl",
 ];
 
+/// A shell script that runs its arguments as a host's `khad`. The niceness stands in for the CPU weight of the systemd unit: without it,
+/// each agent would rank behind the components of all hosts on the machine. Some kernels have no autogroups.
+pub const START_AGENT: &str = r#"setsid sh -c 'echo -7 2>/dev/null >/proc/self/autogroup; exec "$@"' sh "$@" </dev/null >>/var/log/khactl/khad.log 2>&1 &"#;
+
 /// From the start of `khad` until it listens. It opens RocksDB first; a busy machine takes seconds.
 const AGENT_START: Duration = Duration::from_secs(20);
 
@@ -240,11 +244,7 @@ impl LabHost {
             )?;
             let mut start = self.exec("sh")?;
             start
-                .args([
-                    "-c",
-                    r#"setsid "$@" </dev/null >>/var/log/khactl/khad.log 2>&1 &"#,
-                    "sh",
-                ])
+                .args(["-c", START_AGENT, "sh"])
                 .arg(format!("{BINARIES_DIR}/khad"))
                 .args([
                     "--host-name",

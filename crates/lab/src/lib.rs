@@ -48,7 +48,7 @@ mod tool;
 
 pub use binaries::{BINARIES_DIR, BUNDLES_DIR};
 pub use error::{LabError, Result};
-pub use host::{LabHost, Power};
+pub use host::{LabHost, Power, START_AGENT};
 pub use impair::{Fault, Impairment};
 pub use lab::{Lab, LabOptions};
 pub use layout::{CLIENT, HostLayout, Role, Uplink, VIP, VIP6};

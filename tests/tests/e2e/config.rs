@@ -206,7 +206,11 @@ fn a_follower_that_takes_no_entries_is_reported(cluster: &Cluster) {
                 add rule inet wall in tcp dport 9443 drop";
     cluster.run(follower, "nft", &[wall]).ok();
     cluster.token(&leader, &[]);
-    let stuck = until("the status says so", SOON, || cluster.problem("KHA3141"));
+    let stuck = until("the status says so", SOON, || {
+        // The follower cannot learn of a new leader, so that one gets no reports and knows only of the blocked port.
+        let is_same = cluster.leaders_status()?.leader? == leader;
+        cluster.problem(if is_same { "KHA3141" } else { "KHA3110" })
+    });
     assert_eq!(stuck.host, follower);
     cluster
         .run(follower, "nft", &["delete table inet wall"])
