@@ -338,7 +338,11 @@ impl Backend {
     pub(crate) fn return_local_clients(&self) {
         let mut state = self.state();
         let connections = self.local_open.load(Ordering::Relaxed);
-        let keeps = state.cut_off || state.config.preferred;
+        // A stopping server fails its checks without being slow, and sends its clients away itself.
+        let keeps = state.cut_off
+            || state.config.preferred
+            || state.config.draining
+            || !state.record.is_busy(true, monotonic());
         if connections > 0 && state.health.is_unhealthy() && !keeps {
             state.last_reset = Some(LastReset {
                 at: monotonic(),

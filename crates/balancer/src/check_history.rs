@@ -75,6 +75,8 @@ pub struct CheckHistory {
     last_failure: Duration,
     /// When it first reported shutting down. It soon stops accepting connections, but finishes the open ones.
     shutdown: Option<Duration>,
+    /// When it began to refuse connections.
+    closed_at: Duration,
     /// How the last check failed; `None` if it passed.
     failure: Option<Failure>,
     /// When it was last found busy while it was unhealthy.
@@ -99,6 +101,9 @@ impl CheckHistory {
         *last = sent_at.max(*last);
         if changed {
             (self.changed_at, self.busy_at) = (now, None);
+        }
+        if self.failure != Some(Failure::Broken) {
+            self.closed_at = now;
         }
         if std::mem::replace(&mut self.failure, failure) == Some(Failure::Unreachable) {
             self.reachable_since = now;
@@ -131,6 +136,9 @@ impl CheckHistory {
         {
             return None;
         }
+        if is_spared && self.is_finishing(now) {
+            return None;
+        }
         if let Some(since) = self.shutdown {
             return (now >= since + SHUTDOWN_GRACE).then_some(Reset::Stopping);
         }
@@ -141,6 +149,16 @@ impl CheckHistory {
                 || now >= self.changed_at + ISOLATION_GRACE)
                 .then_some(Reset::Dead),
             _ => (!self.is_busy(is_spared, now)).then_some(Reset::Stalled),
+        }
+    }
+
+    /// A stopping API server sends its clients away only when it closes its port, which takes a busy one seconds. Its checks may time out
+    /// until then, so the closed port can be the first sign.
+    fn is_finishing(&self, now: Duration) -> bool {
+        match self.failure {
+            Some(Failure::Broken) => now < self.closed_at + SHUTDOWN_GRACE,
+            Some(Failure::Unreachable) => false,
+            _ => self.shutdown.is_some(),
         }
     }
 
@@ -218,9 +236,22 @@ mod tests {
     fn a_stopping_backend_gets_a_grace_period() {
         for (now, expected) in [(3_999, None), (4_000, Some(Reset::Stopping))] {
             assert_eq!(
-                failing(Failure::ShuttingDown).reset(true, &passes(1_500), ms(now)),
+                failing(Failure::ShuttingDown).reset(false, &passes(1_500), ms(now)),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn the_grace_period_of_a_spared_backend_starts_when_its_port_closes() {
+        for first_sign in [Failure::ShuttingDown, Failure::Silent] {
+            let mut stopping = failing(first_sign);
+            assert_eq!(stopping.reset(true, &passes(1_500), ms(8_000)), None);
+            for (now, is_reset) in [(9_000, false), (11_999, false), (12_000, true)] {
+                stopping.note(ms(now), Some(Failure::Broken), false, ms(now));
+                let reset = stopping.reset(true, &passes(1_500), ms(now));
+                assert_eq!(reset.is_some(), is_reset, "{first_sign:?} at {now}");
+            }
         }
     }
 
@@ -239,7 +270,6 @@ mod tests {
         for (kind, expected) in [
             (Failure::Silent, None),
             (Failure::NotReady, None),
-            (Failure::Broken, Some(Reset::Dead)),
             (Failure::Unreachable, Some(Reset::Dead)),
         ] {
             assert_eq!(

@@ -200,7 +200,17 @@ async fn loopback_clients_leave_a_crowded_backend_only_for_the_local_one() {
         assert_eq!(who(client).await.expect("no backend is local"), *name);
     }
     three
-        .change(|settings| settings.backends[1].preferred = true)
+        .change(|settings| {
+            settings.backends[0].draining = true;
+            settings.backends[1].preferred = true;
+        })
+        .await;
+    assert_eq!(three.served(2).await, counts(&[("b", 2)]));
+    for (name, client) in &mut held {
+        assert_eq!(who(client).await.expect("a drain resets nothing"), *name);
+    }
+    three
+        .change(|settings| settings.backends[0].draining = false)
         .await;
     assert_eq!(three.served(2).await, counts(&[("b", 2)]));
     // "c" is wrongly listed as crowded, and passes its checks.
