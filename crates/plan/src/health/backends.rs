@@ -161,21 +161,21 @@ impl Backends {
         if found.demand.is_none() || is_silent {
             return health.is_paused;
         }
-        // Its probes time out by themselves. If only this host lacks CPU time, its server is evicted instead.
-        if cpu_wait_ms(found) >= FAILING_MS {
-            return true;
-        }
-        let is_idle = !is_loaded(&health.observations, found);
+        // The probes of an agent that lacks CPU time fail by themselves.
+        let can_probe = cpu_wait_ms(found) < FAILING_MS;
+        let is_idle = can_probe && !is_loaded(&health.observations, found);
         let leaderless = self.leaderless_since_ms.get(&host.id);
         let why = if found.is_stalled() {
             "it uses no CPU time, and reads and writes nothing"
+        } else if found.etcd.is_none() && !can_probe {
+            return true;
         } else if found.etcd.is_none() || (is_idle && found.up.etcd_ms == 0) {
             "its etcd member does not answer"
         } else if leaderless.is_some_and(|since_ms| cx.now_ms >= since_ms + LEADERLESS_MS) {
             "its etcd member has no leader, while another has one"
         } else if is_idle && found.disk.is_some_and(|disk| disk.failing_ms >= FAILING_MS) {
             "a write to the disk of its etcd member has not returned"
-        } else if self.blamed == Some(host.id) && is_unready(health, found) {
+        } else if can_probe && self.blamed == Some(host.id) && is_unready(health, found) {
             "it passes no readiness check, and has no more to do than the others"
         } else {
             return true;

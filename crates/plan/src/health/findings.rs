@@ -73,10 +73,12 @@ impl<'a> Seen<'a> {
     }
 
     /// For how long two conditions held together, each of which had lasted so long when its host made its observation.
+    /// The time in which the agents could not run says nothing about the network, and does not count. A real fault outlasts it.
     fn overlap_ms(&self, own_ms: u64, other: &Self, other_ms: u64) -> u64 {
         let began_ago = |host: &Self, ms: u64| host.age_ms.saturating_add(ms).min(host.present_ms);
         let began_ago_ms = began_ago(self, own_ms).min(began_ago(other, other_ms));
-        began_ago_ms.saturating_sub(self.age_ms.max(other.age_ms))
+        let wait_ms = cpu_wait_ms(self.observation) + cpu_wait_ms(other.observation);
+        began_ago_ms.saturating_sub(self.age_ms.max(other.age_ms) + wait_ms)
     }
 }
 
@@ -274,9 +276,7 @@ fn unreachable(a: &Seen<'_>, b: &Seen<'_>, api_failing_ms: u64) -> Option<LinkFa
             Port::Etcd => (link.etcd.failing_ms, up.etcd_ms),
             Port::Api => (link.api_failing_ms, up.api_ms),
         };
-        // The time in which the agents could not run says nothing about the link. A real fault outlasts it.
         from.overlap_ms(own_ms, to, open_ms)
-            .saturating_sub(cpu_wait_ms(from.observation) + cpu_wait_ms(to.observation))
     };
     let fails = |port: Port, limit_ms: u64| {
         directions().any(|(from, link, to)| failing_ms(port, from, link, to) >= limit_ms)
