@@ -40,10 +40,11 @@ pub(crate) async fn run(
     let own = cluster.record.host_name.as_str();
     require_level(member).await?;
     // Only the leader knows which hosts it cannot ask whether they need a reboot.
-    if request.if_required
-        && let Ok(planned) = plan(member, request).await
-    {
-        warn_of_skipped(&progress, &planned).await;
+    if request.if_required {
+        match plan(member, request).await {
+            Err(error) if error.code == codes::CLIENT_VERSION_MISMATCH => {}
+            planned => warn_of_skipped(&progress, &planned?).await,
+        }
     }
     let message = v1::BeginRebootRequest {
         reboot: Some(request.clone()),

@@ -172,8 +172,13 @@ pub(super) fn complete(status: &mut ClusterStatus, member: &Member, spec: &Clust
             .get(name)
             .filter(|(revision, _)| *revision == set.revision);
         let mut failure = seen.and_then(|(_, objects)| failed(name, objects));
-        // A new leader keeps its predecessor's finding until it has tried the set itself.
-        if seen.is_none_or(|(_, objects)| objects.iter().any(|object| object.state.is_open())) {
+        // A failure that has raised an alert stays until the set has been tried again, as by a new leader.
+        let is_untried = view.sets.get(name).is_none_or(|(_, objects)| {
+            objects
+                .iter()
+                .any(|object| object.state == ObjectState::Pending)
+        });
+        if is_untried && !set.paused {
             let alerts = member.monitoring.alerts.borrow();
             failure = failure.or_else(|| alerts.firing_problem(codes::OBJECT_NOT_APPLIED, name));
         }
