@@ -75,6 +75,20 @@ pub enum ClientFault {
 }
 
 impl Cause {
+    /// False if only khactl's own ports are blocked.
+    pub fn affects_clients(&self) -> bool {
+        !matches!(self, Self::Network(fault) if !fault.affects(Traffic::Api) && !fault.affects(Traffic::Etcd))
+    }
+
+    /// A controller reaches the other API servers through the balancer, and does not need the agents' port.
+    pub fn affects_controllers(&self) -> bool {
+        match self {
+            Self::ApiServer(_) => false,
+            Self::Network(LinkFault::Blocked(ports)) => *ports != [Port::Agent],
+            _ => true,
+        }
+    }
+
     /// The value of `impaired` in the status.
     pub fn name(&self) -> &'static str {
         match self {

@@ -294,7 +294,15 @@ impl Health {
             if sound.is_empty() && unsound.is_empty() {
                 continue;
             }
-            faulty.extend(unsound.into_iter().filter(|_| !sound.is_empty()));
+            let gains = |id: &u64| {
+                let mark = self.hosts.get(id);
+                how == Avoided::Drained || mark.is_some_and(|mark| mark.fault.affects_clients())
+            };
+            faulty.extend(
+                unsound
+                    .into_iter()
+                    .filter(|id| !sound.is_empty() && gains(id)),
+            );
             avoided.extend(faulty.into_iter().map(|id| (id, how)));
         }
         avoided

@@ -19,7 +19,6 @@ use khactl_model::spec::{Mode, ValidSpec};
 use khactl_plan::failover::takeover::{
     OwnExit, Refusal, StaleLeaderCheck, Verdict, attribution_blocker, evaluate_own_exit,
 };
-use khactl_plan::health::Cause;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -249,8 +248,7 @@ impl OwnLeaseWatcher {
         let Some(cause) = health
             .active_cause(own.host_id)
             .filter(|_| health.acts && another_serves)
-            // The component reaches the other API servers through the balancer.
-            .filter(|cause| !matches!(cause, Cause::ApiServer(_)))
+            .filter(|cause| cause.affects_controllers())
         else {
             return false;
         };

@@ -4,11 +4,11 @@ use khactl_errors::codes;
 use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{CauseFact, ComponentState, CrashFact};
-use khactl_model::health::Demand;
+use khactl_model::health::{Avoided, Demand};
 use khactl_plan::effect::Effect;
 use khactl_plan::health::{
-    Backends, BackendsCx, Cause, Health, Mark, MovableRole, Need, Overload, Slowness, Succession,
-    Traffic, successor,
+    Backends, BackendsCx, Cause, Health, LinkFault, Mark, MovableRole, Need, Overload, Port,
+    Slowness, Succession, Traffic, successor,
 };
 use khactl_plan::{ClusterCx, plan_cluster};
 use std::sync::Arc;
@@ -48,6 +48,22 @@ fn a_slow_api_server_is_avoided_and_moves_no_role() {
     assert_eq!(health.next_leader(state, Traffic::Etcd, 1), None);
     assert_eq!(health.next_leader(state, Traffic::Agents, 1), None);
     assert_eq!(health.blocks_stop(state, 2), None);
+}
+
+#[test]
+fn a_blocked_port_interrupts_only_what_needs_it() {
+    let world = after(&[Disk(3)], false);
+    let (mut health, state) = (world.health[&1].clone(), &world.cluster.state);
+    for (port, how, stops_controllers) in [
+        (Port::Agent, Avoided::Drained, false),
+        (Port::Lease, Avoided::Drained, true),
+        (Port::Etcd, Avoided::Evicted, true),
+    ] {
+        let cause = Cause::Network(LinkFault::Blocked(vec![port]));
+        assert_eq!(cause.affects_controllers(), stops_controllers);
+        health.hosts.get_mut(&3).unwrap().fault = cause;
+        assert_eq!(health.avoided(state, 1), [(3, how)].into());
+    }
 }
 
 #[test]
