@@ -283,7 +283,7 @@ fn long_lab_up_routed_joins_a_node_from_another_subnet() {
     let output = khactl(&format!(
         "lab up --name {NAME} --routed --hosts 1 --nodes 1"
     ));
-    assert!(output.contains("n1: the node is Ready"), "{output}");
+    assert!(output.contains("every node is Ready"), "{output}");
     let nodes = khactl(&format!(
         "lab exec --name {NAME} client -- kubectl get nodes -o wide"
     ));
