@@ -6,11 +6,13 @@ use khactl_host::process::Processes;
 use khactl_host::users;
 use khactl_model::automation::{Action, Permit};
 use khactl_model::component::ComponentName;
+use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
-use khactl_pki::{CertFacts, CertKey};
+use khactl_pki::{CertFacts, CertKey, SealingKey};
 use khactl_plan::effect::{Content, Effect, ProcessSpec};
 use std::sync::Arc;
 use std::time::Duration;
+use zeroize::Zeroizing;
 
 use crate::backup::{contents, etcd_data};
 use crate::config::sibling_binary;
@@ -27,6 +29,27 @@ pub(crate) struct EffectExecutor {
     agent: Arc<Agent>,
     cluster: Arc<Cluster>,
     member: Arc<Member>,
+}
+
+/// The bytes of a planned file.
+pub(super) fn resolve(
+    content: &Content,
+    state: &ClusterState,
+    sealing: &SealingKey,
+) -> Result<Zeroizing<Vec<u8>>, AgentError> {
+    match content {
+        Content::Text(text) => Ok(text.clone().into_bytes().into()),
+        Content::CaKey(name) => {
+            issue::unseal_ca_key(state, sealing, name).map(|key| key.as_bytes().to_vec().into())
+        }
+        Content::Secret(name) => issue::secret(state, sealing, name),
+        Content::SpecFile(name) => issue::secret(state, sealing, name),
+        Content::WithReadKeys(path) => {
+            let operator =
+                contents::read_encryption("add the encryption keys of a backup", path.as_deref())?;
+            contents::effective_encryption(state, sealing, &operator)
+        }
+    }
 }
 
 impl EffectExecutor {
@@ -169,32 +192,7 @@ impl EffectExecutor {
         owner: Option<&'static str>,
         content: &Content,
     ) -> Result<(), AgentError> {
-        let bytes = match content {
-            Content::Text(text) => text.clone().into_bytes(),
-            Content::CaKey(name) => {
-                issue::unseal_ca_key(&self.cluster.state(), &self.cluster.sealing(), name)?
-                    .as_bytes()
-                    .to_vec()
-            }
-            Content::Secret(name) => {
-                issue::secret(&self.cluster.state(), &self.cluster.sealing(), name)?.to_vec()
-            }
-            Content::SpecFile(name) => {
-                issue::secret(&self.cluster.state(), &self.cluster.sealing(), name)?.to_vec()
-            }
-            Content::WithReadKeys(path) => {
-                let operator = contents::read_encryption(
-                    "add the encryption keys of a backup",
-                    path.as_deref(),
-                )?;
-                contents::effective_encryption(
-                    &self.cluster.state(),
-                    &self.cluster.sealing(),
-                    &operator,
-                )?
-                .to_vec()
-            }
-        };
+        let bytes = resolve(content, &self.cluster.state(), &self.cluster.sealing())?.to_vec();
         files::write(path, bytes, self.attributes(mode, owner).await?)
             .await
             .map_err(|error| host_error("write a file", &error))

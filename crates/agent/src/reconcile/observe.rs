@@ -8,7 +8,6 @@ use khactl_model::facts::{CertificateFact, Facts, FileFact, ProcessFact};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
 use khactl_pki::{CertFacts, CertKey, SealingKey};
-use khactl_plan::effect::Content;
 use khactl_plan::{CertificateFiles, Paths, Watched, taken_address, watched};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::os::unix::fs::MetadataExt;
@@ -16,6 +15,7 @@ use std::path::Path;
 
 use crate::backup::etcd_data;
 use crate::pki::issue;
+use crate::reconcile::executor::resolve;
 use crate::reconcile::prober::Prober;
 use crate::state::agent::Agent;
 use crate::state::views::{EtcdView, VipView};
@@ -305,14 +305,8 @@ impl Observer {
             if self.unsealed.get(path) == Some(&found.sha256) {
                 continue;
             }
-            let wanted = match content {
-                Content::CaKey(name) => issue::unseal_ca_key(inputs.state, inputs.sealing, name)
-                    .map(|key| khactl_plan::sha256_hex(key.as_bytes())),
-                Content::Secret(name) => issue::secret(inputs.state, inputs.sealing, name)
-                    .map(|key| khactl_plan::sha256_hex(&key)),
-                _ => continue,
-            };
-            if wanted.is_ok_and(|wanted| wanted != found.sha256) {
+            let wanted = resolve(content, inputs.state, inputs.sealing);
+            if wanted.is_ok_and(|wanted| khactl_plan::sha256_hex(&wanted) != found.sha256) {
                 tracing::warn!("{path} is damaged and will be rewritten");
                 files.remove(path);
             } else {

@@ -18,6 +18,7 @@ fn a_hardened_host_is_upgraded_and_keeps_its_secrets_through_a_rotation_and_a_re
     cluster.form_from(&format!("{plain}{RECOMMENDED_SECURITY}"));
     a_new_secret_is_nowhere_on_disk(&cluster);
     let first_key = assert_all_encrypted(&cluster);
+    a_damaged_encryption_configuration_is_rewritten(&cluster);
     the_settings_are_in_effect(&cluster);
     a_short_lived_user_has_only_the_rights_of_a_binding(&cluster);
     cluster.write(
@@ -178,4 +179,16 @@ fn certificates_are_renewed_without_a_restart(cluster: &Cluster) {
         "{after:?}"
     );
     assert_eq!(cluster.component_pids("cp1"), pids);
+}
+
+fn a_damaged_encryption_configuration_is_rewritten(cluster: &Cluster) {
+    let file = "/var/lib/khactl/pki/kube-apiserver/encryption-*.yaml";
+    let digest = || cluster.sh("cp1", &format!("sha256sum {file}"));
+    let before = digest();
+    for size in [0, 40] {
+        cluster.sh("cp1", &format!("truncate --size {size} {file}"));
+        until("the encryption configuration is restored", SOON, || {
+            (digest() == before).then_some(())
+        });
+    }
 }

@@ -31,6 +31,15 @@ pub(super) fn watched(spec: &ValidSpec, state: &ClusterState, paths: &Paths) -> 
         .collect()
 }
 
+/// The copy and its content. The stamp file shows only that an input has changed, and not that the copy is damaged.
+pub(super) fn sealed(
+    spec: &ValidSpec,
+    state: &ClusterState,
+    paths: &Paths,
+) -> Option<(String, Content)> {
+    path(spec, state, paths).map(|copy| (copy, Content::WithReadKeys(original(spec))))
+}
+
 /// The copy, and a stamp file with the digests of its inputs.
 pub(super) fn pair(cx: &Cx<'_>) -> Option<Pair> {
     let copy = path(cx.spec, cx.state, cx.paths).filter(|_| cx.serves_api())?;

@@ -46,7 +46,12 @@ pub fn watched(spec: &ValidSpec, state: &ClusterState, host: &Host, paths: &Path
     let leaves = wanted.leaves.iter();
     let sealed = |pair: &Pair| (pair.private.path.clone(), pair.private.content.clone());
     Watched {
-        sealed: wanted.pairs.iter().map(sealed).collect(),
+        sealed: wanted
+            .pairs
+            .iter()
+            .map(sealed)
+            .chain(super::read_keys::sealed(spec, state, paths))
+            .collect(),
         directories: wanted
             .directories
             .iter()
