@@ -305,12 +305,14 @@ impl Observer {
             if self.unsealed.get(path) == Some(&found.sha256) {
                 continue;
             }
-            let wanted = resolve(content, inputs.state, inputs.sealing);
-            if wanted.is_ok_and(|wanted| khactl_plan::sha256_hex(&wanted) != found.sha256) {
+            let Ok(wanted) = resolve(content, inputs.state, inputs.sealing) else {
+                continue;
+            };
+            if khactl_plan::sha256_hex(&wanted) == found.sha256 {
+                self.unsealed.insert(path.clone(), found.sha256.clone());
+            } else {
                 tracing::warn!("{path} is damaged and will be rewritten");
                 files.remove(path);
-            } else {
-                self.unsealed.insert(path.clone(), found.sha256.clone());
             }
         }
     }
