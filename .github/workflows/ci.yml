@@ -17,4 +17,5 @@ jobs:
     uses: ./.github/workflows/run.yml
     with:
       command: .ci/run
-      minutes: 90
+      # Every job starts with an empty cache.
+      minutes: 180

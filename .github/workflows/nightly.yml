@@ -29,11 +29,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The minor versions that upstream supports. Each runs in the newest patch release that conda-forge has.
+        # The minor versions that upstream supports. Each runs in its newest patch release.
         minor: ["1.35", "1.36", "1.37"]
     uses: ./.github/workflows/run.yml
     with:
       command: >-
-        patch="$(micromamba search --json -c conda-forge 'kubernetes-server=${{ matrix.minor }}.*' |
-        jq -r '.result.pkgs[].version' | sort -V | tail -n 1)" &&
-        make test-releases RELEASES="v${patch:?conda-forge has no such release}"
+        patch="$(curl -fsSL https://dl.k8s.io/release/stable-${{ matrix.minor }}.txt)" &&
+        make test-releases RELEASES="$patch"

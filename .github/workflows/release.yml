@@ -17,7 +17,7 @@ jobs:
     uses: ./.github/workflows/run.yml
     with:
       command: make audit && .ci/run
-      minutes: 120
+      minutes: 180
 
   build:
     strategy:

@@ -28,12 +28,23 @@ jobs:
     container:
       image: debian:12
       # Overlay mounts need a file system that is not itself an overlay.
-      options: --privileged --init --volume /dev:/dev --volume /var/lib/khactl-lab --volume /cache
+      options: --privileged --init --volume /dev:/dev --volume /lib/modules:/lib/modules:ro --volume /var/lib/khactl-lab --volume /cache
     env:
       KHACTL_CACHE: /cache
     steps:
       - name: Install what the steps below need
-        run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates curl git jq make
+        run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates curl git jq kmod make
+      # A cgroup can delegate controllers only while it has no process of its own.
+      - name: Provide the kernel modules and cgroup controllers for the lab's nodes
+        run: |
+          modprobe -a br_netfilter overlay vxlan
+          cd /sys/fs/cgroup
+          mkdir job
+          processes="$(cat cgroup.procs)"
+          for process in $processes; do
+            echo "$process" >job/cgroup.procs || [ ! -d "/proc/$process" ]
+          done
+          echo "+cpu +cpuset +io +memory +pids" >cgroup.subtree_control
       - uses: actions/checkout@v4
         with:
           # The upgrade tests build the released versions from the history.
