@@ -18,6 +18,12 @@ fn long_init_leads_to_a_pod_with_either_network() {
         cluster.lab().node_bundle_inside().unwrap().display()
     );
     khactl(&cluster, &init).ok();
+    // The kubelet has not registered yet. Whether or not a Pod starts in time, the check must not skip it.
+    let report = khactl(&cluster, "check --timeout 1s").stdout;
+    assert!(
+        report.contains("no Pod started on cp1") || report.contains("1 of 1"),
+        "{report}"
+    );
     assert!(first_pod_address(&cluster).starts_with("10.244.0."));
     the_host_is_protected(&cluster);
     metrics_server::blocks_nothing_without_its_image(&cluster);

@@ -7,7 +7,8 @@ use futures::future::join_all;
 use khactl_bundle::Source;
 use khactl_errors::codes;
 use khactl_kube::check;
-use khactl_model::spec::{ClusterSpec, IMAGE_REPOSITORY};
+use khactl_model::spec::{ClusterSpec, ControlPlaneNodes, IMAGE_REPOSITORY};
+use khactl_model::status::ClusterStatus;
 use serde_json::{Value, json};
 
 use super::report::{Fault, Outcome};
@@ -22,8 +23,7 @@ const IMAGE: &str = "e2e-test-images/busybox:1.36.1-1";
 const SAMPLE: usize = 10;
 /// Includes the pull.
 const START_WITHIN: Duration = Duration::from_mins(2);
-const NODES: &str =
-    "/api/v1/nodes?labelSelector=kubernetes.io/os%3Dlinux&fieldSelector=spec.unschedulable%3Dfalse";
+const NODES: &str = "/api/v1/nodes?labelSelector=kubernetes.io/os%3Dlinux";
 
 /// A running Pod.
 #[derive(Clone)]
@@ -74,16 +74,45 @@ pub(super) async fn start(session: &Session) -> (Vec<Pod>, Outcome) {
     (pods, Outcome::of(trials, detail))
 }
 
-/// Gives nodes that have just joined the time to become Ready.
+/// Gives nodes that have just joined the time to register and to become Ready.
 async fn settled_nodes(session: &Session) -> Result<Vec<Value>, Fault> {
+    let expected = expected_nodes(&session.cluster.status, session.cluster.spec.as_ref());
     let attempt = || async {
-        match check::list::<Value>(&session.api, NODES).await {
+        let listed = check::list::<Value>(&session.api, NODES).await;
+        match listed.map(|nodes| schedulable(nodes, &expected)) {
             Ok(nodes) if nodes.iter().all(is_ready) => Ok(nodes),
             unsettled => Err(unsettled),
         }
     };
     let listed = retry(session.timeout, attempt).await.or_else(|last| last);
     listed.map_err(|error| not_started("any node", &error.to_string()))
+}
+
+/// The hosts with a kubelet that may not have registered yet.
+fn expected_nodes<'a>(status: &'a ClusterStatus, spec: Option<&ClusterSpec>) -> Vec<&'a str> {
+    let settings = spec.and_then(|spec| spec.nodes.as_ref());
+    let have_kubelets = settings.is_some_and(|it| it.control_plane != ControlPlaneNodes::None);
+    let members = status
+        .hosts
+        .iter()
+        .filter(|host| have_kubelets && host.role != "witness" && host.state != "leaving");
+    let troubled = status.nodes.iter().flat_map(|summary| &summary.troubled);
+    let joining = troubled.filter(|node| node.role == "node" && node.state == "joining");
+    members
+        .map(|host| host.name.as_str())
+        .chain(joining.map(|node| node.name.as_str()))
+        .collect()
+}
+
+/// An expected host without a Node counts as one that is not Ready.
+fn schedulable(mut nodes: Vec<Value>, expected: &[&str]) -> Vec<Value> {
+    for name in expected {
+        if !nodes.iter().any(|node| name_of(node) == *name) {
+            nodes.push(json!({"metadata": {"name": name}}));
+        }
+    }
+    nodes.retain(|node| node["spec"]["unschedulable"] != true);
+    nodes
 }
 
 fn is_ready(node: &Value) -> bool {
@@ -215,6 +244,14 @@ pub(super) fn nodes_of(pods: &[Pod]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unregistered_host_is_awaited_and_a_cordoned_one_is_not() {
+        let cordoned = json!({"metadata": {"name": "cp1"}, "spec": {"unschedulable": true}});
+        let nodes = schedulable(vec![cordoned], &["cp1", "cp2"]);
+        let found = nodes.iter().map(|node| (name_of(node), is_ready(node)));
+        assert!(found.eq([("cp2", false)]));
+    }
 
     #[test]
     fn a_sample_is_bounded_and_spread() {
