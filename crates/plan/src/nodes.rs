@@ -3,6 +3,7 @@
 pub mod copies;
 mod desired;
 pub mod fencing;
+mod key_rollout;
 pub mod lost;
 mod objects;
 pub mod pools;
@@ -19,6 +20,7 @@ use khactl_model::spec::{AddressPrefix, ClusterSpec, ControlPlaneNodes, PodNetwo
 use khactl_model::state::{ClusterState, Host, Role};
 
 pub use desired::{Assignment, Common, config, peers};
+pub use key_rollout::{KeyRollout, KubeletKeys};
 pub use objects::{RemovedNodes, labels, needs_fresh_objects, pod_range_changes, taints};
 pub use pulls::pulls;
 

@@ -3,7 +3,7 @@
 use khactl_model::nodes::{NodeConfigs, SYNC_HOLD_MS};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::ClusterState;
-use khactl_plan::nodes::{Assignment, Common, peers};
+use khactl_plan::nodes::{Assignment, Common, KeyRollout, peers};
 use khactl_proto::v1;
 use prost::bytes::Bytes;
 use std::collections::BTreeMap;
@@ -60,6 +60,13 @@ impl Snapshot {
 
     pub(crate) fn with_lost(mut self, lost: Vec<khactl_model::nodes::Peer>) -> Self {
         self.common = self.common.with_lost(lost);
+        self
+    }
+
+    pub(crate) fn with_keys(mut self, rollout: &KeyRollout) -> Self {
+        for ((name, _), own) in &mut self.nodes {
+            own.earlier_keys = rollout.earlier_keys(name);
+        }
         self
     }
 

@@ -10,6 +10,7 @@ mod withdraw;
 use khactl_model::nodes::NodeFacts;
 use khactl_model::state::RecordCommand;
 use khactl_plan::nodes::lost::to_reset;
+use khactl_plan::nodes::{KeyRollout, KubeletKeys, has_kubelet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,6 +90,7 @@ async fn follow_leadership(member: &Member, hub: &Hub) {
 async fn publish(member: &Member, hub: &Hub) {
     let (mut current, mut applied) = (CurrentSpec::default(), member.cluster.raft.applied());
     let mut pause = member.wakeups.pause.subscribe();
+    let mut rollout = KeyRollout::default();
     loop {
         applied.mark_unchanged();
         pause.mark_unchanged();
@@ -98,7 +100,13 @@ async fn publish(member: &Member, hub: &Hub) {
             && spec.nodes.is_some()
         {
             configs = bundle::nodes::Found::of(&spec).await.configs(&spec);
-            snapshot = Some(Snapshot::new(&spec, &state, configs.clone()));
+            let names = state.nodes.records.keys().map(String::as_str);
+            let kubelets: Vec<_> = names
+                .filter(|name| has_kubelet(&spec, &state, name))
+                .collect();
+            let keys = KubeletKeys::of(&state);
+            rollout.advance(keys, &kubelets, &member.nodes.borrow(), time::boot_ms());
+            snapshot = Some(Snapshot::new(&spec, &state, configs.clone()).with_keys(&rollout));
             let pulls = crate::node_files::pulls(&member.cluster, &state, &spec);
             let lost = to_reset(&spec, &state, &member.nodes.borrow(), time::boot_ms());
             snapshot = snapshot.map(|snapshot| snapshot.with_pulls(pulls).with_lost(lost));

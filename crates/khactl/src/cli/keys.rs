@@ -12,7 +12,7 @@ use crate::timespan;
 pub enum CertsCommand {
     /// List the CAs, the other keys and each host's certificates
     List,
-    /// Renew every host's certificates now, without a restart
+    /// Renew every host's certificates now; only the kubelets restart
     Renew(RotationWait),
     /// Print a request for your company's CA to sign; its key stays in the cluster
     Csr {

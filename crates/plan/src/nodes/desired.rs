@@ -12,7 +12,7 @@ use khactl_model::spec::{AddressPrefix, ClusterSpec, Endpoint};
 use khactl_model::state::{ClusterState, Host, Key, Role};
 use serde::Serialize;
 
-use super::{has_builtin_network, members_run_kubelets, taints};
+use super::{KubeletKeys, has_builtin_network, members_run_kubelets, taints};
 use crate::digest::sha256_hex;
 
 /// A node's probes of an API server's host span at least this time. They are extended until they outlast the VIP's lease.
@@ -183,6 +183,11 @@ impl Common {
         desired.held = own.held && !own.stop;
         desired.gate.clone_from(&own.gate);
         desired.hold_kubelet = own.hold_kubelet;
+        if let Some(keys) = &own.earlier_keys {
+            desired.trust.kubernetes_ca_pem.clone_from(&keys.ca_pem);
+            desired.trust.renew_before_ms = keys.renew_before_ms;
+            desired.trust.keys_revision = keys.revision;
+        }
         if let Some(network) = &mut desired.network {
             network.ranges.clone_from(&own.ranges);
         }
@@ -232,6 +237,9 @@ pub struct Assignment {
     gate: Option<khactl_model::nodes::Gate>,
     #[serde(skip_serializing_if = "Option::is_none")]
     hold_kubelet: Option<bool>,
+    /// See [`super::KeyRollout`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earlier_keys: Option<KubeletKeys>,
 }
 
 impl Assignment {
@@ -270,6 +278,7 @@ impl Assignment {
             stop: record.is_some_and(|node| node.stopping),
             held: state.holds_node(name),
             hold_kubelet: super::fencing::restore::holds_kubelet(state, name),
+            earlier_keys: None,
             gate: super::fencing::gate::of(spec, state, name).filter(|_| without_kubelet.is_none()),
         }
     }
