@@ -35,4 +35,4 @@ jobs:
     with:
       command: >-
         patch="$(curl -fsSL https://dl.k8s.io/release/stable-${{ matrix.minor }}.txt)" &&
-        make test-releases RELEASES="$patch"
+        make test-releases RELEASES="${patch:?upstream has no such release}"
