@@ -51,6 +51,9 @@ async fn run(member: &Member) {
             }
         } else {
             failures = Failures::default();
+            if holder_id(member) == Some(own.host_id) {
+                blame.record_holding(own.host_id);
+            }
         }
         member.health.measurements().vip_failing = failing;
         member.views.unreachable_vips.send_replace(problems);
@@ -102,12 +105,15 @@ pub(crate) async fn join_warnings(member: &Member) -> Vec<String> {
         .collect()
 }
 
+fn holder_id(member: &Member) -> Option<u64> {
+    member.views.vip.borrow().fact.as_ref()?.holder
+}
+
 /// The ID and the name of the holder, if it is another host. `None` on a witness, which needs no route to the VIP.
 fn other_holder(member: &Member) -> Option<(u64, String)> {
     let state = member.cluster.state();
     let own = state.host_by_id(member.cluster.record.host_id)?;
-    let holder_id = member.views.vip.borrow().fact.as_ref()?.holder?;
-    let holder = state.host_by_id(holder_id)?;
+    let holder = state.host_by_id(holder_id(member)?)?;
     (own.role == Role::ControlPlane && holder.id != own.id)
         .then(|| (holder.id, holder.name.clone()))
 }

@@ -35,6 +35,16 @@ pub struct Blame {
 }
 
 impl Blame {
+    /// Records that this host holds the VIP, and so cannot probe it. A host that has only ever held the VIP presumes that it can reach
+    /// it, or it could not blame its successor. The presumption ends if the VIP returns without a probe having succeeded.
+    pub fn record_holding(&mut self, own: u64) {
+        if self.failing.is_none() {
+            self.reached_at.get_or_insert(own);
+        } else if self.reached_at == Some(own) {
+            self.reached_at = None;
+        }
+    }
+
     /// Records a probe that began at `at_ms`. Returns the holder to blame, and from when.
     pub fn record(&mut self, holder: u64, failed: bool, at_ms: u64) -> Option<(u64, u64)> {
         match self.failing {
@@ -105,6 +115,26 @@ mod tests {
         assert_eq!(blame.record(2, true, 4_000), None);
         assert_eq!(blame.record(2, false, 5_000), None);
         assert_eq!(blame.record(1, true, 6_000), Some((1, 16_000)));
+    }
+
+    #[test]
+    fn the_first_holder_blames_its_successor_only_once_without_having_reached_the_vip() {
+        let mut blame = Blame::default();
+        blame.record_holding(1);
+        assert_eq!(blame.record(2, true, 1_000), Some((2, 11_000)));
+        for at_ms in [20_000, 30_000] {
+            blame.record_holding(1);
+            assert_eq!(blame.record(2, true, at_ms), None);
+        }
+    }
+
+    #[test]
+    fn a_blocked_holder_is_blamed_again_after_a_failback() {
+        let mut blame = Blame::default();
+        blame.record(2, false, 0);
+        blame.record(2, true, 1_000);
+        blame.record_holding(1);
+        assert_eq!(blame.record(2, true, 60_000), Some((2, 1_000)));
     }
 
     #[test]
