@@ -136,7 +136,7 @@ docs: setup ## build the documentation as a book into book/ in the cache
 
 package: setup-build ## build the release .deb, RPM and tarball into packages/ in the cache
 	@scripts/rocksdb-source
-	@echo "package: compiling the release build (up to 30 minutes on two cores, the first time)"
+	@echo "package: compiling the release build (about 45 minutes on two slow cores, the first time)"
 	@KHACTL_ROCKSDB=source $(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl-node -p khactl --bins
 	@packaging/build
 
