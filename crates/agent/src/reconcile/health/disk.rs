@@ -1,4 +1,4 @@
-//! Times a small synchronous write beside etcd's data once a second. Reading etcd's own histogram that often would cost more CPU time
+//! Times a small synchronous write beside etcd's data about once a second. Reading etcd's own histogram that often would cost more CPU time
 //! than all other probes, and it does not show a write that has not returned.
 
 use khactl_host::disk_probe::DiskProbe;
@@ -13,7 +13,11 @@ use crate::state::agent::Agent;
 use crate::state::member::Member;
 use crate::time;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+/// The pauses between writes, spread evenly from 0.9 to 1.1 s. A stalled write returns when the stall ends. After a constant pause, each
+/// write would meet periodic stalls at the same point, which may be just before their end.
+fn pauses() -> impl Iterator<Item = Duration> {
+    (0..).map(|round: u64| Duration::from_millis(900 + round * 124 % 201))
+}
 
 /// Starts a thread, which ends once the result is dropped. Nothing joins it, because it may be stuck in a write.
 pub(super) fn start(agent: &Arc<Agent>, member: &Arc<Member>) -> Sender<Infallible> {
@@ -33,7 +37,8 @@ fn run(
 ) -> Option<()> {
     // The file is open only while one etcd process runs, because its directory may be replaced or unmounted afterwards.
     let mut open: Option<(u32, DiskProbe)> = None;
-    while stop.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+    let mut pauses = pauses();
+    while stop.recv_timeout(pauses.next()?) == Err(RecvTimeoutError::Timeout) {
         let (etcd, directory) = agent.upgrade().map(|agent| {
             (
                 agent.processes.facts().remove(&ComponentName::Etcd),
@@ -70,4 +75,19 @@ fn run(
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periodic_stalls_show_in_the_median_whatever_their_period() {
+        for period_ms in 100..=200 {
+            let wait_ms = |pause: Duration| period_ms - pause.as_millis() % period_ms;
+            let mut waits: Vec<_> = pauses().take(12).map(wait_ms).collect();
+            waits.sort_unstable();
+            assert!(waits[6] >= period_ms / 4, "{period_ms} ms: {waits:?}");
+        }
+    }
 }
