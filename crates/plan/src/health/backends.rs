@@ -20,6 +20,9 @@ const RECOVERY_MS: u64 = 6_000;
 const LEADERLESS_MS: u64 = 2_500;
 /// A server that works, but passes no readiness check for this long without any load to explain it, is at fault.
 const UNREADY_MS: u64 = 15_000;
+/// A mark rests on a median, and stays active for up to this long after the slowness has ended. Until a server's mark is older, the
+/// server only gets no new connections.
+const LASTING_MS: u64 = 5_000;
 /// Slowness within this time of other slowness may have the same cause.
 const EPISODE_MS: u64 = 120_000;
 
@@ -50,6 +53,7 @@ pub struct BackendsCx<'a> {
 pub struct Backends {
     recovering_until_ms: u64,
     leaderless_since_ms: BTreeMap<u64, u64>,
+    slow_since_ms: BTreeMap<u64, u64>,
     evicted: BTreeSet<u64>,
     /// The server that was the first to be slow, for as long as it stays slow.
     blamed: Option<u64>,
@@ -79,9 +83,9 @@ impl Backends {
             if let Some(how @ Avoided::Evicted) = treatment.avoided.get_mut(&host.id) {
                 let why = host_text(health, state, host.id)
                     .unwrap_or_else(|| format!("{} is behind a bad link", host.name));
-                let is_repeat = has_slow_server(health, host.id) && self.blamed != Some(host.id);
+                let is_in_doubt = has_slow_server(health, host.id) && self.blamed != Some(host.id);
                 let continues = evicted.contains(&host.id) && !health.is_paused;
-                if continues || (!is_repeat && permit(Action::EvictBackend, &host.name, &why)) {
+                if continues || (!is_in_doubt && permit(Action::EvictBackend, &host.name, &why)) {
                     self.evicted.insert(host.id);
                 } else {
                     *how = Avoided::Drained;
@@ -130,6 +134,11 @@ impl Backends {
             .filter(|host| !has_leader(host) && hosts().any(has_leader))
             .map(|host| (host.host_id, since_ms(host.host_id)))
             .collect();
+        let since_ms = |id| self.slow_since_ms.get(&id).copied().unwrap_or(now_ms);
+        self.slow_since_ms = hosts()
+            .filter(|host| has_slow_server(health, host.host_id))
+            .map(|host| (host.host_id, since_ms(host.host_id)))
+            .collect();
         let has_etcd = |host: &Observation| has_leader(host) && now_ms >= self.recovering_until_ms;
         let slow: Vec<u64> = hosts()
             .filter(|host| {
@@ -138,8 +147,12 @@ impl Backends {
             })
             .map(|host| host.host_id)
             .collect();
+        let has_lasted = |id| {
+            let since_ms = self.slow_since_ms.get(&id);
+            since_ms.is_none_or(|since_ms| now_ms >= since_ms + LASTING_MS)
+        };
         self.blamed = match slow[..] {
-            [only] if now_ms >= self.episode_until_ms => Some(only),
+            [only] if now_ms >= self.episode_until_ms && has_lasted(only) => Some(only),
             _ => self.blamed.filter(|id| slow.contains(id)),
         };
         if self.blamed.is_some() || (!slow.is_empty() && now_ms < self.episode_until_ms) {

@@ -51,6 +51,35 @@ fn a_slow_api_server_is_avoided_and_moves_no_role() {
 }
 
 #[test]
+fn a_slow_api_server_keeps_its_connections_unless_the_slowness_lasts() {
+    let world = after(&[Disk(1)], false);
+    let (mut health, mut backends) = (world.health[&1].clone(), Backends::default());
+    let fault = Cause::ApiServer(Slowness::Slow {
+        median_us: 808_000,
+        usual_us: 16_000,
+    });
+    for (at_ms, is_active, expected) in [
+        (0, true, Avoided::Drained),
+        (4_500, true, Avoided::Drained),
+        (5_000, false, Avoided::Drained),
+        (10_000, true, Avoided::Drained),
+        (15_000, true, Avoided::Evicted),
+    ] {
+        let fault = fault.clone();
+        health.hosts.insert(1, Mark { fault, is_active });
+        let cx = BackendsCx {
+            health: &health,
+            state: &world.cluster.state,
+            own_id: 1,
+            silent: &[].into(),
+            now_ms: world.now_ms + at_ms,
+        };
+        let treatment = backends.decide(&cx, |_, _, _| true);
+        assert_eq!(treatment.avoided, [(1, expected)].into(), "{at_ms} ms");
+    }
+}
+
+#[test]
 fn a_blocked_port_interrupts_only_what_needs_it() {
     let world = after(&[Disk(3)], false);
     let (mut health, state) = (world.health[&1].clone(), &world.cluster.state);
