@@ -323,7 +323,7 @@ async fn check(
             level: Level::Warning.into(),
             ..spec_finding(file, warning)
         }));
-        findings.extend(bundle::findings(spec, &agent.digests).await);
+        findings.extend(bundle::findings(agent, spec).await);
         findings.extend(external::findings(spec, agent.config.advertise_address).await);
     }
     findings.push(gate::finding(&sibling_binary("khavip")).await);

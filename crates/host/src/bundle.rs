@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures::future::join_all;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::digest;
@@ -181,13 +182,20 @@ impl Bundle {
         .await
     }
 
-    /// Verifies every binary and returns all errors.
+    /// Verifies every binary and returns all errors. Uses one core, so that running components keep the others.
     pub async fn verify_all(&self) -> Vec<HostError> {
         let mut errors = Vec::new();
         for binary in self.manifest.programs.keys() {
             errors.extend(self.verify(binary).await.err());
         }
         errors
+    }
+
+    /// Like [`Self::verify_all`], with a thread for each binary.
+    pub async fn verify_all_in_parallel(&self) -> Vec<HostError> {
+        let binaries = self.manifest.programs.keys();
+        let results = join_all(binaries.map(|binary| self.verify(binary))).await;
+        results.into_iter().filter_map(Result::err).collect()
     }
 }
 
@@ -273,6 +281,39 @@ mod tests {
             "{error}"
         );
         assert_eq!(bundle.verify_all().await.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn every_faulty_binary_is_reported_in_the_order_of_the_manifest() {
+        let directory = tempfile::tempdir().unwrap();
+        let sha256 = digest::of_bytes(b"abc");
+        let entry =
+            |file| serde_json::json!({"file": file, "version": "1", "sha256": sha256, "size": 3});
+        let manifest = serde_json::json!({
+            "kubernetes": "v1.20.2", "etcd": "3.5.16", "arch": host_arch(),
+            "programs": {"etcd": entry("etcd"), "etcdctl": entry("etcdctl"), "kubectl": entry("kubectl")},
+        });
+        fs::write(directory.path().join(MANIFEST), manifest.to_string()).unwrap();
+        fs::write(directory.path().join("etcd"), "abd").unwrap();
+        fs::write(directory.path().join("etcdctl"), "abc").unwrap();
+        let bundle = Bundle::open(directory.path(), &DigestCache::default())
+            .await
+            .unwrap();
+        for errors in [
+            bundle.verify_all_in_parallel().await,
+            bundle.verify_all().await,
+        ] {
+            assert!(
+                matches!(
+                    errors[..],
+                    [
+                        HostError::BinaryAltered { .. },
+                        HostError::BinaryMissing { .. }
+                    ]
+                ),
+                "{errors:?}"
+            );
+        }
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 
 use khactl_errors::{chain, codes};
 use khactl_host::HostError;
-use khactl_host::bundle::{Bundle, DigestCache, Manifest, is_noexec};
+use khactl_host::bundle::{Bundle, Manifest, is_noexec};
 use khactl_host::probe::{Probe, Readiness};
 use khactl_host::users;
 use khactl_model::preflight::BundleVersions;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use super::{blocking, passed, to_proto};
 use crate::bundle::{IMPORT_LOCALLY_ADVICE, is_fetchable, nodes, write_blocker};
+use crate::state::agent::Agent;
 
 /// For `etcd --version` on a busy host.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -59,7 +60,7 @@ fn fetch_finding(directory: &str, write_blocker: Option<&str>) -> Finding {
     }
 }
 
-pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Finding> {
+pub(crate) async fn findings(agent: &Agent, spec: &ValidSpec) -> Vec<Finding> {
     let Some(directory) = &spec.control_plane.bundle else {
         return Vec::new();
     };
@@ -71,7 +72,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
             "import the bundle for the spec's version with `khactl bundle import`",
         )
     };
-    let bundle = match Bundle::open(directory, digests).await {
+    let bundle = match Bundle::open(directory, &agent.digests).await {
         Ok(bundle) => bundle,
         Err(error) => return vec![invalid(codes::BUNDLE_UNUSABLE, chain(&error))],
     };
@@ -97,7 +98,11 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
             ),
         )];
     }
-    let faults = bundle.verify_all().await;
+    let faults = if agent.member().is_some() {
+        bundle.verify_all().await
+    } else {
+        bundle.verify_all_in_parallel().await
+    };
     let mut findings: Vec<_> = faults
         .iter()
         .map(|error| {

@@ -61,7 +61,7 @@ async fn check(agent: &Agent, spec: &ValidSpec, has_files: bool) -> Result<(), A
     spec_files::refuse_faults(CONTEXT, &agent.config, None, spec)?;
     spec_files::refuse_overrides(CONTEXT, &agent.config, None, spec)?;
     crate::node_files::for_new_cluster(CONTEXT, spec.clone(), None, "")?;
-    preflight::refuse(bundle::findings(spec, &agent.digests).await, CONTEXT)?;
+    preflight::refuse(bundle::findings(agent, spec).await, CONTEXT)?;
     crate::bundle::nodes::check_spec(spec).await?;
     if has_files {
         argument_files::check_first_host(CONTEXT, &agent.config, spec).await?;

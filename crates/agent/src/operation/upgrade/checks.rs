@@ -214,7 +214,7 @@ async fn check_binaries(agent: &Agent, spec: &ValidSpec, plan: &mut UpgradePlan)
         plan.blockers
             .push(preflight::spec_error(&problems, "the spec after the upgrade", CONTEXT).cause);
     }
-    for finding in preflight::bundle::findings(next, &agent.digests).await {
+    for finding in preflight::bundle::findings(agent, next).await {
         match finding.level() {
             Level::Blocking => plan
                 .blockers
