@@ -206,12 +206,18 @@ fn a_follower_that_takes_no_entries_is_reported(cluster: &Cluster) {
                 add rule inet wall in tcp dport 9443 drop";
     cluster.run(follower, "nft", &[wall]).ok();
     cluster.token(&leader, &[]);
-    let stuck = until("the status says so", SOON, || {
-        // The follower cannot learn of a new leader, so that one gets no reports and knows only of the blocked port.
-        let is_same = cluster.leaders_status()?.leader? == leader;
-        cluster.problem(if is_same { "KHA3141" } else { "KHA3110" })
+    let stuck = || until("the status says so", SOON, || cluster.problem("KHA3141"));
+    assert_eq!(stuck().host, follower);
+
+    cluster.step("the follower also reports to a new leader, of which Raft cannot tell it");
+    let (former, mut others) = (cluster.leader(), cluster.names());
+    others.retain(|host| *host != former && host != follower);
+    let next = &others[0];
+    cluster.khactl(&former, &["leader", "transfer", next]).ok();
+    cluster.await_status("the new leader gives the status", |status| {
+        status.seen_by == *next
     });
-    assert_eq!(stuck.host, follower);
+    assert_eq!(stuck().host, follower);
     cluster
         .run(follower, "nft", &["delete table inet wall"])
         .ok();

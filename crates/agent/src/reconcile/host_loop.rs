@@ -9,12 +9,14 @@ use futures::stream::FuturesUnordered;
 use khactl_errors::{chain, codes};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentReport, ComponentState, Facts, HostReport};
+use khactl_model::state::Host;
 use khactl_model::status::Problem;
 use khactl_pki::CertKind;
 use khactl_plan::effect::Effect;
 use khactl_plan::{Cx, HostPlan, Paths, crash_of, exits_of, plan_host};
 use khactl_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -376,18 +378,8 @@ impl HostLoop {
                 };
                 // Ages in the response are counted from the request time, so a delayed response cannot make them seem more recent.
                 let sent_ms = time::boot_ms();
-                let response = self
-                    .member
-                    .cluster
-                    .peer(leader)
-                    .report(time::within(
-                        Duration::from_millis(500),
-                        v1::ReportRequest { json },
-                    ))
-                    .await;
-                match response {
+                match self.send_report(leader, &json).await {
                     Ok(answer) => {
-                        let answer = answer.into_inner();
                         self.member.fences.learn(&answer.fences, sent_ms);
                         let unready = answer.unready.into_iter().collect();
                         self.member.learn_unready(unready, sent_ms);
@@ -404,6 +396,32 @@ impl HostLoop {
                     }
                 }
             }
+        }
+    }
+
+    /// Repeats the report once if the receiver names another leader. A host that accepts no connections never hears of an election, and
+    /// the new leader would otherwise take it for silent.
+    async fn send_report(
+        &self,
+        leader: SocketAddr,
+        json: &str,
+    ) -> Result<v1::ReportResponse, tonic::Status> {
+        let cluster = &self.member.cluster;
+        let send = |to| async move {
+            let json = json.to_owned();
+            let request = time::within(Duration::from_millis(500), v1::ReportRequest { json });
+            let response = cluster.peer(to).report(request).await;
+            response.map(tonic::Response::into_inner)
+        };
+        let answer = send(leader).await?;
+        let other = cluster
+            .state()
+            .host_by_id(answer.other_leader)
+            .filter(|host| host.id != cluster.record.host_id)
+            .map(Host::agent_address);
+        match other {
+            Some(other) => send(other).await,
+            None => Ok(answer),
         }
     }
 

@@ -139,6 +139,7 @@ impl Peer for PeerService {
             unready: unready.into_iter().collect(),
             backup_host: self.member.cluster.choose_backup_host(now_ms).unwrap_or(0),
             shipped_until_ms: self.member.shipped_until_ms().unwrap_or(0),
+            other_leader: self.member.cluster.other_leader().map_or(0, |peer| peer.id),
         }))
     }
 

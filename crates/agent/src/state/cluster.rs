@@ -147,12 +147,15 @@ impl Cluster {
         }
     }
 
+    /// The leader, if that is another host.
+    pub fn other_leader(&self) -> Option<khactl_raft::Peer> {
+        let leader = self.raft.leader()?;
+        (leader.id != self.record.host_id).then_some(leader)
+    }
+
     /// The leader's agent address, if another host is the leader.
     pub fn leader_address(&self) -> Option<SocketAddr> {
-        let leader = self.raft.leader()?;
-        (leader.id != self.record.host_id)
-            .then(|| self.announced.resolve(&self.state(), &leader))
-            .flatten()
+        self.announced.resolve(&self.state(), &self.other_leader()?)
     }
 
     /// A client of another agent.
