@@ -35,6 +35,8 @@ pub struct Observation {
     pub runs_api: bool,
     /// Its khavip could acquire the VIP.
     pub can_hold_vip: bool,
+    /// Its own assessment has lately found that the VIP on it accepted no connections.
+    pub blocked_vip: bool,
     /// Its disk is too full for the Raft store.
     pub is_full: bool,
     /// The Lease holder identities of controllers that it has stopped because it is impaired, and whose exit it has seen.

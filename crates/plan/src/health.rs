@@ -139,6 +139,15 @@ impl Assessor {
                 first.fault = LinkFault::Both(Box::new([first.fault.clone(), second.fault]));
             }
         }
+        // The holder gives up a blocked VIP as soon as it has confirmed that, which may end the evidence before the others have.
+        for (id, (found, _)) in &health.observations {
+            if found.blocked_vip {
+                health.clients.entry(*id).or_insert(Mark {
+                    fault: ClientFault::VipBlocked,
+                    is_active: false,
+                });
+            }
+        }
         let is_member = |id: &u64| state.host_by_id(*id).is_some();
         health.hosts.retain(|id, _| is_member(id));
         health.overloaded.retain(|id, _| is_member(id));
@@ -151,6 +160,13 @@ impl Assessor {
         self.slow = health.choose_slow(state, &self.slow);
         health.slow.clone_from(&self.slow);
         health
+    }
+
+    /// Whether this assessor has itself confirmed that the VIP was blocked on the host, and the host has not recovered since.
+    pub fn has_found_vip_blocked(&self, host_id: u64, now_ms: u64) -> bool {
+        let marks = self.clients.marks(now_ms);
+        let mark = marks.get(&host_id);
+        mark.is_some_and(|mark| mark.fault == ClientFault::VipBlocked)
     }
 
     /// Also takes those slow API servers out of `faults` that have just been overloaded, or have got the clients of another slow one.

@@ -75,16 +75,11 @@ fn long_a_routed_vip_serves_an_external_control_plane_and_a_missing_route_is_rep
     cluster.await_no_problem(ON_ACQUIRE_FAILED);
 
     cluster.step("the holder stops announcing the VIP");
-    // Otherwise the VIP can move before the failure has lasted long enough to be reported.
-    cluster.sh("cp2", "khactl automation pause --for 10m");
     cluster.sh("cp2", "birdc disable router4");
-    until("the status reports the unreachable VIP", SOON, || {
-        cluster.problem(UNREACHABLE)
-    });
-    cluster.sh("cp2", "khactl automation resume");
     until("a host that announces it takes over", SOON, || {
         cluster.holders().into_iter().find(|host| host != "cp2")
     });
+    cluster.await_problem_about(UNREACHABLE, "the VIP on cp2 stopped accepting");
     cluster.put("without-the-announcement");
     cluster.sh("cp2", "birdc enable router4");
     cluster.await_no_problem(UNREACHABLE);

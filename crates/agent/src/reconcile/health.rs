@@ -88,6 +88,7 @@ async fn assess(agent: &Agent, member: &Member) {
         };
         let mut own = observer.observe(agent, member, &state, &spec, now_ms);
         own.cpu = Some(cpu.timing(now_ms));
+        own.blocked_vip = assessor.has_found_vip_blocked(own.host_id, now_ms);
         let (own_id, is_stalled) = (own.host_id, own.is_stalled());
         let health = Arc::new(Health {
             is_paused: member.paused_until_ms().is_some(),

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use crate::fake::parse;
 use world::Fault::{
-    self, ApiPort, Busy, Cpu, Dead, Disk, Down, EtcdPort, Gateway, Lossy, Mtu, Slow, SlowEtcd,
-    StuckDisk,
+    self, ApiPort, BlockedVip, Busy, Cpu, Dead, Disk, Down, EtcdPort, Gateway, Lossy, Mtu, Slow,
+    SlowEtcd, StuckDisk,
 };
 use world::World;
 
@@ -105,6 +105,24 @@ fn a_hard_fault_moves_the_roles_within_four_seconds() {
         world.health[&1].avoided(&world.cluster.state, 1),
         BTreeMap::new()
     );
+}
+
+#[test]
+fn every_host_reports_a_blocked_vip_although_the_move_ends_its_evidence() {
+    let has_report = |world: &World| {
+        let mut found = problems(world).into_iter();
+        found.any(|problem| problem.starts_with("KHA3109 cp1: the VIP on cp1 stopped accepting"))
+    };
+    for seed in (0..64).map(|number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15)) {
+        let mut world = World::new(3, false);
+        world.seed = seed;
+        world.set(&[BlockedVip(1)]);
+        world.pass(8_000);
+        assert_eq!((world.holder, world.moves.len()), (2, 1), "{seed}");
+        assert!(has_report(&world), "{seed}");
+        world.pass(20_000);
+        assert!(!has_report(&world), "{seed}");
+    }
 }
 
 #[test]

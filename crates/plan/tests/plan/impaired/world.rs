@@ -25,6 +25,8 @@ pub(super) enum Fault {
     StuckDisk(u64),
     Cpu(u64),
     Gateway(u64),
+    /// The VIP accepts no connections while this host holds it.
+    BlockedVip(u64),
     /// The host is off.
     Dead(u64),
     /// Not a fault: the host takes a backup.
@@ -203,7 +205,11 @@ impl World {
                 } else {
                     down_ms.max(self.between(Fault::ApiPort, id, to))
                 },
-                vip_failing_ms: 0,
+                vip_failing_ms: if self.holder == to {
+                    self.lasted(Fault::BlockedVip(to))
+                } else {
+                    0
+                },
                 lease_silent_ms: Some(down_ms),
             };
             (to, fact)
@@ -223,7 +229,7 @@ impl World {
                 khavip_ms: self.now_ms,
                 etcd_ms: self.now_ms,
                 api_ms: if is_server { self.now_ms } else { 0 },
-                vip_ms: 0,
+                vip_ms: if self.holder == id { self.now_ms } else { 0 },
             },
             links: self
                 .ids()
@@ -245,6 +251,10 @@ impl World {
             }),
             runs_api: is_server,
             can_hold_vip: self.can_hold(id),
+            blocked_vip: self
+                .assessors
+                .get(&id)
+                .is_some_and(|own| own.has_found_vip_blocked(id, self.now_ms)),
             ..Observation::default()
         }
     }
