@@ -172,7 +172,9 @@ pub struct MayFail {
     pub requests: Requests,
     /// The longest time without a success, for each writer and each watch.
     pub api_outage: Duration,
-    /// The same for the Service and DNS, on each node while its client Pod runs.
+    /// How many writers of each kind, and how many watches, may exceed that time.
+    pub starved: usize,
+    /// The longest time without a success for the Service and DNS, on each node while its client Pod runs.
     pub pod_outage: Duration,
     /// Whether client Pods may stop.
     pub pods: bool,
@@ -182,6 +184,7 @@ impl MayFail {
     pub const NOTHING: Self = Self {
         requests: Requests::None,
         api_outage: Duration::from_secs(10),
+        starved: 0,
         pod_outage: Duration::from_secs(10),
         pods: false,
     };
@@ -205,6 +208,7 @@ impl MayFail {
         Self {
             requests: Requests::Any,
             api_outage: limit,
+            starved: 0,
             pod_outage: limit,
             pods: true,
         }
@@ -227,6 +231,8 @@ pub struct Row {
     pub relists: usize,
     /// The longest time for which one client had no success, and its subject.
     pub gap: (Duration, String),
+    /// The same for each client, longest first.
+    gaps: Vec<(Duration, String)>,
     /// A node whose client Pod has stopped.
     without_pod: Option<String>,
 }
@@ -278,7 +284,9 @@ impl Summary {
                 }
             }
             let longest = (gap.max(between(served_us, window.end)), subject.clone());
-            row.gap = longest.max(row.gap.clone());
+            row.gaps.push(longest);
+            row.gaps.sort_by(|a, b| b.cmp(a));
+            row.gap = row.gaps[0].clone();
             if history.client == Client::Watch {
                 row.missed += history.missed(&history.written(histories, window.start));
             }
@@ -298,12 +306,11 @@ impl Summary {
         );
         for (client, row) in &self.rows {
             let mut add = |text: String| found.push(format!("{client:?}: {text}"));
-            let limit = match client {
-                Client::Service | Client::Dns => may_fail.pod_outage,
-                _ => may_fail.api_outage,
+            let (limit, starved) = match client {
+                Client::Service | Client::Dns => (may_fail.pod_outage, 0),
+                _ => (may_fail.api_outage, may_fail.starved),
             };
-            let (gap, subject) = &row.gap;
-            if *gap > limit {
+            if let Some((gap, subject)) = row.gaps.get(starved).filter(|(gap, _)| *gap > limit) {
                 add(format!(
                     "{subject} was not served for {gap:.1?}; the limit is {limit:?}"
                 ));
@@ -405,6 +412,20 @@ mod tests {
         ] {
             let writer = failing(Client::Keeping, "a", &seconds);
             assert_eq!(passes(&[writer], &[20 * SECOND]), expected, "{seconds:?}");
+        }
+    }
+
+    #[test]
+    fn only_as_many_writers_as_allowed_may_starve() {
+        let may_fail = MayFail {
+            starved: 1,
+            ..MayFail::outage(Duration::from_secs(10))
+        };
+        for (second, expected) in [(5..10, 0), (5..25, 1)] {
+            let writers = [("a", 0..0), ("b", 5..45), ("c", second)]
+                .map(|(subject, seconds)| failing(Client::Keeping, subject, &seconds));
+            let summary = Summary::of(&writers, &[], &(0..60 * SECOND));
+            assert_eq!(summary.violations(may_fail).len(), expected);
         }
     }
 

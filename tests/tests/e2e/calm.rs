@@ -30,6 +30,13 @@ const KUBELETS: Load = Load {
     every: Duration::from_secs(2),
 };
 
+/// The balancer spreads the six writers over three API servers. Those that share the greedy client's server may starve, as they would
+/// behind any balancer. The others must not.
+const BESIDE_THE_GREEDY_CLIENT: MayFail = MayFail {
+    starved: 2,
+    ..MayFail::outage(Duration::from_secs(10))
+};
+
 /// It lists the failures after which it can continue.
 type Stage = fn(&Cluster, &mut Vec<String>) -> Result<()>;
 
@@ -73,11 +80,15 @@ fn interruptions(cluster: &Cluster, failures: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
-fn greedy_client(cluster: &Cluster, failures: &mut Vec<String>) -> Result<()> {
+/// Overloads one API server of a three-host cluster. The overload lasts until the result is dropped.
+pub(crate) fn overload<'a>(
+    cluster: &'a Cluster,
+    failures: &mut Vec<String>,
+) -> Result<Overload<'a>> {
     cluster.await_ready(3);
     let clients = Availability::start_with(cluster, KUBELETS);
     let baseline = Baseline::take(cluster)?;
-    let mut overload = Overload::start(cluster, CPU_PERCENT)?;
+    let overload = Overload::start(cluster, CPU_PERCENT)?;
     let (end, mut problems) = (boottime() + OVERLOAD, Vec::new());
     let named = timed(cluster, "the status names the user", REACTION_MAX, || {
         problems = cluster.status("cp1").unwrap_or_default().problems;
@@ -91,9 +102,12 @@ fn greedy_client(cluster: &Cluster, failures: &mut Vec<String>) -> Result<()> {
     failures.extend(baseline.effects(cluster).all());
     let summary = clients.finish();
     cluster.step(&format!("  other clients: {summary}"));
-    // Those that share the greedy client's API server may wait for as long as it does.
-    failures.extend(summary.violations(MayFail::outage(summary.took)));
+    failures.extend(summary.violations(BESIDE_THE_GREEDY_CLIENT));
+    Ok(overload)
+}
 
+fn greedy_client(cluster: &Cluster, failures: &mut Vec<String>) -> Result<()> {
+    let mut overload = overload(cluster, failures)?;
     cluster.apply_with("    apiServer: {extraArgs: {max-requests-inflight: '20'}}\n");
     timed(
         cluster,

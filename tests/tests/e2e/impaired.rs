@@ -21,7 +21,8 @@ const HARD: Duration = Duration::from_secs(6);
 const SLOW: Duration = Duration::from_secs(20);
 
 #[test]
-fn the_roles_leave_a_half_connected_host_unless_all_are_alike_or_the_spec_forbids_it() {
+fn the_roles_leave_a_half_connected_host_but_not_for_a_shared_fault_an_overload_or_against_the_spec()
+ {
     let scene = Scene::up("e2egray", 3);
     let cluster = &scene.cluster;
     scene.add_gateway();
@@ -54,6 +55,11 @@ fn the_roles_leave_a_half_connected_host_unless_all_are_alike_or_the_spec_forbid
         observe(HARD);
         scene.heal();
     });
+
+    cluster.step("a greedy client overloads an API server");
+    let mut harm = Vec::new();
+    drop(crate::calm::overload(cluster, &mut harm).unwrap());
+    assert_eq!(harm, [""; 0]);
 
     cluster.apply_with("  failover: {impairedHosts: report}\n");
     let host = cluster.holder();
