@@ -3,12 +3,11 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube node-binaries build cargo-config lab-build lab test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint audit verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 release release-test test-arm64 docs machine-test machine-test-node vagrant-test
+.PHONY: help setup setup-build setup-test rocksdb kube node-binaries build cargo-config lab-build lab basic-test-binaries test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint audit verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 release release-test test-arm64 docs machine-test machine-test-node vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
-# With the targets that a plain `cargo test` leaves out, as in scripts/test.
-EVERY_TEST := --lib --bins --test '*'
+COMPILE_TESTS := scripts/stage tests "compiling the tests" $(NEXTEST) --exclude khactl-bench --no-run --tests
 # Downloads run beside the compiler.
 SIDE_BY_SIDE := --no-print-directory --jobs
 # Tests in these binaries need root, namespaces or whole control planes.
@@ -17,8 +16,8 @@ PRIVILEGED := binary(/^(root_|e2e$$)/)
 ROLLOUT := (binary(e2e) and test(/^rollout::/))
 UPGRADE := (binary(e2e) and test(/^upgrade::/))
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or test(/(^|::)long_/))
-# The clusters of `make test`.
-MAIN := test(/^(backup|cluster|lifecycle::one_host|membership|nodes::applications)::/)
+# The only cluster of `make test`.
+BASICS := (binary(e2e) and test(=cluster::three_hosts_form_a_cluster_lose_one_and_are_restored_from_a_backup))
 # `make test-all` runs test-long in these groups, so that an interrupted run loses less.
 DATA := test(/^(backup|histories|last_copy|lineage|rehearsal|repair|restore|restore_in_place)::/)
 GROUP_unit := not binary(e2e)
@@ -47,18 +46,22 @@ help: ## list the targets
 	@sed -n 's/^##@ \(.*\)/\n\1/p; s/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
 
 lab-build:
-	@$(MAKE) $(SIDE_BY_SIDE) build node-binaries COMPILE_STAGE='scripts/stage build "compiling khad, khavip, khanode and khactl"'
+	@$(MAKE) $(SIDE_BY_SIDE) build node-binaries COMPILE_STAGE='scripts/stage build "compiling khad, khavip, khanode and khactl; the last 40 steps take half of the time"'
 
 lab: lab-build ## start three hosts and two nodes, kill the VIP holder, the leader and a node, print the outage of the API and of a web application
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
 
-test: test-build ## unit, property and root tests, and a few clusters that go through the main capabilities (as root)
-	@scripts/test '$(QUICK) and (not binary(e2e) or $(MAIN))'
+test: setup-test ## unit and property tests, and one cluster that loses a host and is restored from a backup (as root)
+	@$(MAKE) $(SIDE_BY_SIDE) basic-test-binaries kube
+	@scripts/test --no-root-tests '$(QUICK) and (not binary(e2e) or $(BASICS))'
 
 ##@ Developing
 
 setup: setup-build
 	@scripts/stage setup-tests "installing the tools for the tests" scripts/setup
+
+setup-test: setup-build
+	@scripts/stage setup-tests "installing the test runner" scripts/setup test
 
 setup-build:
 	@scripts/stage setup "installing the missing system packages" scripts/setup build
@@ -81,8 +84,12 @@ cargo-config: rocksdb ## let plain cargo and editors use the cache's RocksDB and
 	@$(ENV); set -o noclobber; printf '[build]\ntarget-dir = %s\n\n[env]\nROCKSDB_LIB_DIR = %s\nROCKSDB_STATIC = "1"\n' \
 	  "$$(jq -n env.CARGO_TARGET_DIR)" "$$(jq -n env.ROCKSDB_LIB_DIR)" >.cargo/config.toml
 
+# `--test` adds the binaries that a plain `cargo test` leaves out, as in scripts/test.
+basic-test-binaries: rocksdb
+	@$(ENV); $(COMPILE_TESTS) --test e2e
+
 test-binaries: setup rocksdb
-	@$(ENV); $(NEXTEST) --exclude khactl-bench $(EVERY_TEST) --no-run
+	@$(ENV); $(COMPILE_TESTS) --test '*'
 
 test-build:
 	@$(MAKE) $(SIDE_BY_SIDE) test-binaries node-binaries
@@ -155,8 +162,8 @@ release-test: setup node-binaries ## install the files of `make release` on test
 
 ##@ Longer tests
 
-test-e2e: test-build ## the other short end-to-end tests, which CI runs after `make test` (as root)
-	@scripts/test '$(QUICK) and binary(e2e) and not $(MAIN)'
+test-e2e: test-build ## the root tests, and clusters that go through the main path of every capability; CI runs it after `make test` (as root)
+	@scripts/test '$(QUICK) and $(PRIVILEGED) and not $(BASICS)'
 
 test-all: ## everything: test-long, test-bench, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
 	@scripts/parts $(foreach group,unit data lifecycle nodes cluster,'test-long GROUP=$(group)') test-bench test-upgrade test-rollout \

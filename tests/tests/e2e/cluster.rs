@@ -1,25 +1,38 @@
-//! The main scenario with real binaries: three hosts form a control plane, serve through the VIP, and survive host failures.
+//! The main scenarios with real binaries: three hosts form a control plane, serve through the VIP, and survive host failures.
 //!
-//! One cluster for all of it, in steps, because it takes most of a minute to form.
+//! Each test takes one cluster through many steps, because it takes most of a minute to form.
 
 use std::{fs, thread};
 
 use khactl_lab::Signal;
-use khactl_tests::{COMPONENTS, Cluster, MayFail, SOON, check_pki, until};
+use khactl_tests::{COMPONENTS, Cluster, MayFail, SOON, Share, check_pki, now_ms, until};
 use serde_json::{Value, json};
 
 const HOSTS: usize = 3;
 
+/// This is the only cluster of `make test`. The Makefile names it.
 #[test]
-fn three_hosts_form_one_control_plane_that_survives_the_loss_of_any_host_and_of_all() {
-    let cluster = &Cluster::boot("e2ecluster", HOSTS);
-    cluster.form_at_once(&cluster.spec());
+fn three_hosts_form_a_cluster_lose_one_and_are_restored_from_a_backup() {
+    let cluster = &Cluster::boot("e2ebasics", HOSTS);
+    let share = Share::new(cluster);
+    cluster.form_from(&(cluster.spec().yaml() + &share.spec("")));
     status_has_the_promised_fields(cluster);
     every_host_runs_every_component_once(cluster);
     kubernetes_works_through_the_vip(cluster);
     certificates_chain_and_keys_are_private(cluster);
     a_member_refuses_to_be_made_one_again(cluster);
     a_revoked_token_is_listed_as_such(cluster);
+    cluster.serves_during("the loss of a host", MayFail::AT_FAILOVER, || {
+        the_leaders_host_dies(cluster, &["first"]);
+    });
+    a_deleted_object_is_restored(cluster, &share);
+}
+
+#[test]
+fn three_hosts_survive_crashes_and_the_loss_of_any_host_and_of_all_and_the_last_one_recovers() {
+    let cluster = &Cluster::boot("e2ecluster", HOSTS);
+    cluster.form_at_once(&cluster.spec());
+    cluster.put("first");
     cluster.serves_during(
         "crashes of khad and the controllers",
         MayFail::AT_MOVES,
@@ -29,11 +42,30 @@ fn three_hosts_form_one_control_plane_that_survives_the_loss_of_any_host_and_of_
         },
     );
     cluster.serves_during("the loss of hosts", MayFail::AT_FAILOVER, || {
-        the_leaders_host_dies(cluster);
+        the_leaders_host_dies(cluster, &["first", "while-the-agent-is-dead"]);
         any_other_host_dies(cluster);
     });
     crate::writes::no_acknowledged_write_is_lost_over_random_host_kills(cluster);
     all_hosts_die_at_once(cluster);
+    crate::membership::the_last_surviving_host_recovers_with_every_acknowledged_write(cluster);
+}
+
+fn a_deleted_object_is_restored(cluster: &Cluster, share: &Share) {
+    cluster.step("a ConfigMap is deleted, and a restore returns to the revision before that");
+    cluster.put("deleted");
+    let revision = cluster.revision();
+    cluster.kubectl(&["delete", "configmap", "deleted"]).ok();
+    cluster.put("discarded");
+    cluster.await_restorable("cp1", now_ms());
+    let source = share.reading(&share.target());
+    cluster.sh(
+        "cp2",
+        &format!("khactl backup restore {source} --to-revision {revision} --yes"),
+    );
+    cluster.await_ready(HOSTS);
+    cluster.assert_there(&["first", "without-the-leader", "deleted"]);
+    assert_eq!(cluster.config_maps("discarded"), [""; 0]);
+    cluster.put("after-the-restore");
 }
 
 fn status_has_the_promised_fields(cluster: &Cluster) {
@@ -250,7 +282,8 @@ fn start(cluster: &Cluster, host: &str) {
     }
 }
 
-fn the_leaders_host_dies(cluster: &Cluster) {
+/// `written` names the ConfigMaps that exist already.
+fn the_leaders_host_dies(cluster: &Cluster, written: &[&str]) {
     let leader = cluster.leader();
     cluster.step(&format!("{leader}, which leads, loses its power"));
     kill(cluster, &leader);
@@ -267,7 +300,7 @@ fn the_leaders_host_dies(cluster: &Cluster) {
     cluster.await_silent(&leader);
     start(cluster, &leader);
     cluster.await_ready(HOSTS);
-    cluster.assert_there(&["first", "while-the-agent-is-dead", "without-the-leader"]);
+    cluster.assert_there(&[written, &["without-the-leader"]].concat());
 }
 
 fn any_other_host_dies(cluster: &Cluster) {

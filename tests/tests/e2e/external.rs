@@ -101,7 +101,7 @@ fn an_external_control_plane_gets_a_vip_that_survives_the_loss_of_an_api_server_
 /// The quick start's spec names no CA file. Lab hosts already have the binaries, so the installation is skipped; e2e/rollout runs the
 /// same line as part of the manual quick start.
 #[test]
-fn the_quick_start_of_the_external_mode_works_word_for_word() {
+fn long_the_quick_start_of_the_external_mode_works_word_for_word() {
     const INSTALLING: &str = "apt-get install ";
     let by_hand = quick_start("Three hosts, manually");
     let cluster = Cluster::boot("e2eextquick", HOSTS);

@@ -8,7 +8,7 @@ use khactl_tests::{Cluster, SOON, Share, SmallDisk, now_ms, until};
 use serde_json::Value;
 
 #[test]
-fn a_range_stays_whole_while_etcd_has_the_changes_and_a_gap_is_reported() {
+fn long_a_range_stays_whole_while_etcd_has_the_changes_and_a_gap_is_reported() {
     let cluster = Cluster::boot("e2ewhole", 1);
     let share = Share::new(&cluster);
     cluster.form_from(&(cluster.spec().yaml() + &share.spec("")));

@@ -69,29 +69,28 @@ fn long_a_control_plane_of_three_is_taken_down_to_one_host_by_host() {
     cluster.assert_there(&["on-two-hosts", "on-one-host"]);
 }
 
-#[test]
-fn the_last_surviving_host_recovers_with_every_acknowledged_write() {
-    let cluster = Cluster::up("e2erecover", 3);
+/// Takes a healthy cluster of three hosts, and leaves one of two.
+pub(crate) fn the_last_surviving_host_recovers_with_every_acknowledged_write(cluster: &Cluster) {
     let oracle = match Oracle::start(cluster.lab(), &[VIP.into()]) {
         Ok(oracle) => oracle,
         Err(error) => panic!("the oracle does not start: {error}"),
     };
     let lost = cluster.leader();
-    let [left, also_lost] = others(&cluster, &lost);
+    let [left, also_lost] = others(cluster, &lost);
     let recover = || cluster.khactl(&left, &["recover", "--yes"]);
     cluster.put("before-the-loss");
     let revision = cluster.revision();
     recover().refused_with("KHA2094");
 
     cluster.step(&format!("{lost} dies, and the agent of {also_lost}"));
-    kill(&cluster, &lost);
+    kill(cluster, &lost);
     cluster.kill_agent(&also_lost);
     let wrong = recover().refused_with("KHA2095").wrong;
     assert!(
         wrong.contains(&format!("{also_lost}'s etcd answers")),
         "{wrong}"
     );
-    kill(&cluster, &also_lost);
+    kill(cluster, &also_lost);
 
     cluster.step(&format!(
         "{left} is told to go on alone, and its agent dies over it"
@@ -112,13 +111,13 @@ fn the_last_surviving_host_recovers_with_every_acknowledged_write() {
     let bumped = cluster.revision();
     assert!(bumped > revision + 1_000_000_000, "{revision} to {bumped}");
     cluster.put("alone");
-    etcd_has(&cluster, 1);
+    etcd_has(cluster, 1);
 
     cluster.step(&format!("{lost} comes back, is told, is cleaned and joins"));
     if let Err(error) = cluster.host(&lost).start() {
         panic!("{error}");
     }
-    await_removed(&cluster, &lost);
+    await_removed(cluster, &lost);
     cluster.khactl(&lost, &["reset", "--yes"]).ok();
     cluster.await_idle(&lost);
     let token = cluster.token(&left, &[]);

@@ -7,12 +7,12 @@ use khactl_model::status::OperationStatus;
 use khactl_tests::availability::{Client, Load};
 use khactl_tests::{Availability, Cluster, LONG, MayFail, SOON, SPEC, Writer, until};
 
-use crate::sizes;
+use crate::{repair, sizes};
 
 const HOSTS: usize = 3;
 
 #[test]
-fn restarts_and_rollouts_are_paused_superseded_and_finished_by_another_leader() {
+fn restarts_and_rollouts_are_finished_by_another_leader_and_damaged_hosts_are_repaired() {
     let cluster = Cluster::boot("e2erestart", HOSTS);
     sizes::one_host_is_a_cluster(&cluster);
     a_single_host_asks_first(&cluster);
@@ -30,6 +30,10 @@ fn restarts_and_rollouts_are_paused_superseded_and_finished_by_another_leader() 
     a_restart_that_would_lose_quorum_is_refused(&cluster);
     writer.await_writes(20);
     assert_eq!(writer.verify(&cluster).1, [""; 0], "acknowledged and lost");
+
+    cluster.host("cp3").start().expect("a boot");
+    cluster.await_ready(HOSTS);
+    repair::damaged_files_and_a_rolled_back_disk_are_repaired(&cluster);
 }
 
 fn a_single_host_asks_first(cluster: &Cluster) {

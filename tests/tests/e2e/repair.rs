@@ -12,15 +12,19 @@ const NO_LIMIT: &str = "  repair: {minInterval: 1s}\n";
 
 fn form(name: &str) -> Cluster {
     let cluster = Cluster::up(name, HOSTS);
+    prepare(&cluster);
+    cluster
+}
+
+fn prepare(cluster: &Cluster) {
     cluster.apply_with(NO_LIMIT);
     cluster.put("kept");
     for host in cluster.names() {
-        let copy = at(&cluster, &host, "identity/copy");
+        let copy = at(cluster, &host, "identity/copy");
         until("the identity is copied", SOON, || {
             copy.exists().then_some(())
         });
     }
-    cluster
 }
 
 fn at(cluster: &Cluster, host: &str, below: &str) -> PathBuf {
@@ -51,23 +55,23 @@ fn assert_nothing_lost(cluster: &Cluster, writer: Writer) {
     }
 }
 
-#[test]
-fn damaged_files_and_a_rolled_back_disk_are_repaired() {
-    let cluster = form("e2erepair");
+/// Takes a healthy cluster of three hosts, and leaves it with a webhook that rejects every new object.
+pub(crate) fn damaged_files_and_a_rolled_back_disk_are_repaired(cluster: &Cluster) {
+    prepare(cluster);
     cluster
         .khactl("cp2", &["repair", "cp3"])
         .refused_with("KHA2600");
     cluster
         .khactl("cp2", &["repair", "cp9"])
         .refused_with("KHA2020");
-    let writer = Writer::start(&cluster);
+    let writer = Writer::start(cluster);
     cluster.serves_during("repairs", MayFail::AT_FAILOVER, || {
-        the_first_host_loses_its_store_and_its_etcd_pages(&cluster);
-        a_disk_is_rolled_back(&cluster);
-        keys_and_certificates_are_damaged_while_they_are_in_use(&cluster);
+        the_first_host_loses_its_store_and_its_etcd_pages(cluster);
+        a_disk_is_rolled_back(cluster);
+        keys_and_certificates_are_damaged_while_they_are_in_use(cluster);
     });
-    assert_nothing_lost(&cluster, writer);
-    a_dead_webhook_is_a_problem(&cluster);
+    assert_nothing_lost(cluster, writer);
+    a_dead_webhook_is_a_problem(cluster);
 }
 
 /// The first host is a special case: its Raft log begins with a single-member group, and its etcd bootstrapped the cluster.

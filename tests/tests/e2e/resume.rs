@@ -37,7 +37,7 @@ const FIRST_JOURNALED: &str = "certificates";
 const CLUSTERS_MAX: usize = 6;
 
 #[test]
-fn init_and_join_killed_at_a_step_resume_when_they_are_run_again() {
+fn long_init_and_join_killed_at_a_step_resume_when_they_are_run_again() {
     let (mut init, mut join) = if soak() {
         (INIT_STEPS.to_vec(), JOIN_STEPS.to_vec())
     } else {

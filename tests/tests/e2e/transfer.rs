@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use khactl_lab::oracle::Oracle;
 use khactl_lab::{Signal, VIP};
-use khactl_tests::{Cluster, LONG, MayFail, SOON, SPEC, SmallDisk, until};
+use khactl_tests::{Cluster, LONG, MayFail, SOON, SPEC, SmallDisk, Tier, tier, until};
 use serde_json::{Value, json};
 
 type Part = fn(&Cluster);
@@ -32,24 +32,34 @@ fn the_vip_and_the_leadership_go_where_they_are_sent_and_a_killed_khavip_comes_b
     cluster.form(&cluster.spec());
     control_planes_that_start_leave_the_holder_alone(&cluster);
     let (planned, fault) = (MayFail::AT_MOVES, MayFail::AT_FAILOVER);
-    let parts: [(Part, MayFail); 12] = [
-        (the_vip_goes_to_every_host, planned),
-        (a_transfer_that_another_host_wins_is_repeated, fault),
-        (a_disk_that_stalls_does_not_cost_its_host_the_vip, fault),
-        (an_impossible_transfer_is_refused_with_its_cause, fault),
-        (the_leadership_goes_to_every_host, planned),
-        (the_spec_changes_while_the_cluster_runs, planned),
-        (the_balancers_change_while_the_cluster_runs, planned),
-        (a_killed_khavip_is_released_and_started_again, fault),
+    let (always, all) = (Tier::Quick, Tier::All);
+    let parts: [(Part, MayFail, Tier); 12] = [
+        (the_vip_goes_to_every_host, planned, always),
+        (a_transfer_that_another_host_wins_is_repeated, fault, all),
+        (
+            a_disk_that_stalls_does_not_cost_its_host_the_vip,
+            fault,
+            always,
+        ),
+        (an_impossible_transfer_is_refused_with_its_cause, fault, all),
+        (the_leadership_goes_to_every_host, planned, always),
+        (the_spec_changes_while_the_cluster_runs, planned, always),
+        (the_balancers_change_while_the_cluster_runs, planned, all),
+        (a_killed_khavip_is_released_and_started_again, fault, always),
         (
             a_khavip_killed_while_khad_is_dead_is_released_by_the_next_khad,
             fault,
+            all,
         ),
-        (a_hung_khavip_is_replaced, fault),
-        (a_terminated_khavip_hands_over, planned),
-        (a_host_that_shuts_down_hands_over_and_holds_off, fault),
+        (a_hung_khavip_is_replaced, fault, all),
+        (a_terminated_khavip_hands_over, planned, always),
+        (
+            a_host_that_shuts_down_hands_over_and_holds_off,
+            fault,
+            always,
+        ),
     ];
-    for (part, may_fail) in parts {
+    for (part, may_fail, _) in parts.into_iter().filter(|part| part.2 <= tier()) {
         // The previous part may have caused an election, or left a khavip in its quiet period.
         cluster.await_ready(HOSTS);
         cluster.await_whole_lease(HOSTS);

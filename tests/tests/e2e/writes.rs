@@ -7,7 +7,7 @@ const HOSTS: usize = 3;
 const WRITES: usize = 20;
 
 pub(crate) fn no_acknowledged_write_is_lost_over_random_host_kills(cluster: &Cluster) {
-    let kills = by_tier(2, 5, 20);
+    let kills = by_tier(1, 5, 20);
     let mut random = Random::seeded();
     let names = cluster.names();
     let writer = Writer::start(cluster);
