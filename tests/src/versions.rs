@@ -25,6 +25,8 @@ pub enum Version {
     V0_3,
     /// The release of feature level 3.
     V0_4,
+    /// The release of feature level 4.
+    V0_5,
     /// The one under test.
     Current,
 }
@@ -37,6 +39,7 @@ impl Version {
             Self::V0_2 => "0.2.0",
             Self::V0_3 => "0.3.0",
             Self::V0_4 => "0.4.0",
+            Self::V0_5 => "0.5.0",
             Self::Current => env!("CARGO_PKG_VERSION"),
         }
     }
@@ -48,6 +51,7 @@ impl Version {
             Self::V0_2 => released_binaries("f91fb41"),
             Self::V0_3 => released_binaries("99def9a3"),
             Self::V0_4 => released_binaries("899dbb2a"),
+            Self::V0_5 => released_binaries("0055123c"),
             Self::Current => binaries_dir(),
         }
     }

@@ -161,6 +161,11 @@ fn the_vip_never_has_two_holders_beside_0_4() {
     the_vip_moves_between_versions("e2emixedvip4", Version::V0_4);
 }
 
+#[test]
+fn the_vip_never_has_two_holders_beside_0_5() {
+    the_vip_moves_between_versions("e2emixedvip5", Version::V0_5);
+}
+
 fn the_vip_moves_between_versions(name: &str, released: Version) {
     let mixed = MixedCluster::boot(name, HOSTS, released);
     let cluster = &mixed.cluster;
@@ -335,7 +340,7 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
     for host in ["cp1", "cp3"] {
         replace(mixed, host, Version::Current);
     }
-    let status = cluster.leaders_status().expect("a status");
+    let status = once_calm(|| cluster.leaders_status());
     assert_eq!((status.feature_level, codes(&status)), (0, vec!["KHA3143"]));
 
     cluster.step("a host that does not report holds the level back");
@@ -376,10 +381,7 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
     });
     cluster.await_ready(HOSTS);
     // An existing spec keeps its meaning: it has no add-ons.
-    assert_eq!(
-        codes(&cluster.leaders_status().expect("a status")),
-        ["KHA3212"]
-    );
+    assert_eq!(codes(&once_calm(|| cluster.leaders_status())), ["KHA3212"]);
     cluster
         .khactl("cp2", &["restart", "kube-apiserver", "--host", "cp3"])
         .ok();
@@ -470,7 +472,7 @@ fn lead(cluster: &Cluster, host: &str, hosts: usize) {
 /// Checks cp1's status while it is the only upgraded host, regardless of the leader.
 #[track_caller]
 fn assert_mixed(cluster: &Cluster) {
-    let status = cluster.status("cp1").expect("a status");
+    let status = once_calm(|| cluster.status("cp1"));
     assert_eq!(
         (status.feature_level, codes(&status)),
         (0, vec!["KHA3142", "KHA3143"])
@@ -486,13 +488,22 @@ fn assert_mixed(cluster: &Cluster) {
     );
 }
 
-/// Without the advisories about the end of life, missing backups and secure settings, which hold throughout, or about the machine's load.
+/// Returns the first status without a shared fault. Components that start can take all of the machine's CPU time, but that must end.
+#[track_caller]
+fn once_calm(read: impl Fn() -> Option<ClusterStatus>) -> ClusterStatus {
+    until("the hosts share no fault", SOON, || {
+        let status = read().expect("a status");
+        (!codes(&status).contains(&"KHA4751")).then_some(status)
+    })
+}
+
+/// The codes of the advisories, except those about the end of life, missing backups and secure settings, which hold throughout.
 fn codes(status: &ClusterStatus) -> Vec<&str> {
     status
         .advisories
         .iter()
         .map(|found| found.code.as_str())
-        .filter(|code| !["KHA1173", "KHA3255", "KHA3305", "KHA4751", "KHA4752"].contains(code))
+        .filter(|code| !["KHA1173", "KHA3255", "KHA3305"].contains(code))
         .collect()
 }
 

@@ -19,7 +19,16 @@ fn backups_of_0_3_restore_to_a_chosen_second_across_the_upgrade() {
 
 #[test]
 fn backups_of_0_4_restore_and_that_version_opens_the_restored_cluster() {
-    let mixed = MixedCluster::boot("e2eoldbak4", 2, Version::V0_4);
+    restore_and_return("e2eoldbak4", Version::V0_4);
+}
+
+#[test]
+fn backups_of_0_5_restore_and_that_version_opens_the_restored_cluster() {
+    restore_and_return("e2eoldbak5", Version::V0_5);
+}
+
+fn restore_and_return(name: &str, released: Version) {
+    let mixed = MixedCluster::boot(name, 2, released);
     let cluster = &mixed.cluster;
     let share = Share::new(cluster);
     let copies = format!("with-copies: {{directory: {COPIES}, allHosts: true}}");
@@ -45,13 +54,13 @@ fn backups_of_0_4_restore_and_that_version_opens_the_restored_cluster() {
     install(Version::Current);
     restore();
 
-    cluster.step("0.4.0 seals the restore's note again, and continues the backups");
-    install(Version::V0_4);
+    cluster.step("the released version seals the restore's note again, and continues the backups");
+    install(released);
     cluster.sh("cp2", "khactl certs rotate-ca sealing-key --yes");
     cluster.await_restorable("cp2", now_ms());
     cluster.sh("cp2", &format!("khactl backup verify {source}"));
 
-    cluster.step("a clean host restores the backup of 0.4.0");
+    cluster.step("a clean host restores the backup of the released version");
     mixed.install("cp2", Version::Current);
     cluster.lose_all_hosts("cp2");
     restore();

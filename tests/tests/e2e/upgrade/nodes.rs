@@ -28,7 +28,16 @@ fn a_cluster_of_0_3_with_nodes_is_upgraded_host_by_host_and_no_pod_restarts() {
 
 #[test]
 fn a_cluster_of_0_4_with_fencing_and_a_service_at_the_vip_is_upgraded_and_no_pod_restarts() {
-    let mixed = MixedCluster::boot_with_nodes("e2eupnodes4", HOSTS, 2, Version::V0_4);
+    upgrade_with_applications("e2eupnodes4", Version::V0_4);
+}
+
+#[test]
+fn a_cluster_of_0_5_with_fencing_and_a_service_at_the_vip_is_upgraded_and_no_pod_restarts() {
+    upgrade_with_applications("e2eupnodes5", Version::V0_5);
+}
+
+fn upgrade_with_applications(name: &str, released: Version) {
+    let mixed = MixedCluster::boot_with_nodes(name, HOSTS, 2, released);
     let cluster = &mixed.cluster;
     let fencing = Fencing::start(cluster).unwrap();
     // The taint keeps the StatefulSet on the nodes, which have BMCs.
@@ -48,8 +57,7 @@ fn a_cluster_of_0_4_with_fencing_and_a_service_at_the_vip_is_upgraded_and_no_pod
         .ok();
 
     // The applications are web-n1, web-n2 and db-0.
-    let traffic =
-        cluster.shop_traffic_during(|| upgrade_without_restarts(&mixed, Version::V0_4, 3));
+    let traffic = cluster.shop_traffic_during(|| upgrade_without_restarts(&mixed, released, 3));
     cluster.step(&format!(
         "the Service at the VIP during the upgrade: {traffic:.2?}"
     ));
