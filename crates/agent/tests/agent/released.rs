@@ -31,6 +31,7 @@ const V0_1: &str = "7028f28";
 const V0_2: &str = "f91fb41";
 const V0_3: &str = "99def9a3";
 const V0_4: &str = "899dbb2a";
+const V0_5: &str = "0055123c";
 
 /// The stored host is the only member.
 struct NoPeers;
@@ -130,7 +131,8 @@ async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) {
         V0_1 => (0, 3),
         V0_2 => (1, 2),
         V0_3 => (2, 1),
-        _ => (3, 1),
+        V0_4 => (3, 1),
+        _ => (4, 1),
     };
     assert_eq!((state.feature_level, state.specs.len()), (level, specs));
     for stored in &state.specs {
@@ -243,6 +245,7 @@ async fn a_target_without_a_lineage_restores_each_time_across_its_key_changes() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_target_with_a_lineage_restores_each_time_across_its_key_changes() {
     assert_restores_each_time(V0_4).await;
+    assert_restores_each_time(V0_5).await;
 }
 
 async fn assert_restores_each_time(commit: &str) {
@@ -273,6 +276,11 @@ async fn assert_restores_each_time(commit: &str) {
         let newest = changes.find(|change| change.key.starts_with(b"/registry/secrets/default/"));
         assert!(newest.unwrap().key.ends_with(secret.as_bytes()), "{secret}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_at_level_4_replays_to_the_same_state() {
+    assert_replays(V0_5, "log", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
