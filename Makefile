@@ -31,7 +31,7 @@ PER_RELEASE := test(/^(cluster|supervision|config)::/)
 # Lab nodes and workers need Kubernetes 1.32 or newer.
 ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
-SHELLCHECKED := .ci/run scripts/arm64 scripts/node-binaries scripts/rocksdb scripts/stage scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
+SHELLCHECKED := .ci/run scripts/arm64 scripts/node-binaries scripts/rocksdb scripts/rustc-wrapper scripts/stage scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
   packaging/fence-agent scripts/bmc tests/bmc/recipe.sh tests/storage/prepare.sh \
   tests/tests/e2e/firewalld.sh tests/tests/e2e/nodes/registries.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
@@ -46,7 +46,7 @@ help: ## list the targets
 	@sed -n 's/^##@ \(.*\)/\n\1/p; s/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
 
 lab-build:
-	@$(MAKE) $(SIDE_BY_SIDE) build node-binaries COMPILE_STAGE='scripts/stage build "compiling khad, khavip, khanode and khactl; the last 40 steps take half of the time"'
+	@$(MAKE) $(SIDE_BY_SIDE) build node-binaries COMPILE_STAGE='scripts/stage build "compiling khad, khavip, khanode and khactl; the last few steps take longest"'
 
 lab: lab-build ## start three hosts and two nodes, kill the VIP holder, the leader and a node, print the outage of the API and of a web application
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
