@@ -3,11 +3,12 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build setup-test rocksdb kube node-binaries build cargo-config lab-build lab basic-test-binaries test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint audit verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 release release-test test-arm64 docs machine-test machine-test-node vagrant-test
+.PHONY: help setup setup-build setup-test rocksdb kube node-binaries build cargo-config lab-build lab test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint audit verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 release release-test test-arm64 docs machine-test machine-test-node vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
-COMPILE_TESTS := scripts/stage tests "compiling the tests" $(NEXTEST) --exclude khactl-bench --no-run --tests
+# With the targets that a plain `cargo test` leaves out, as in scripts/test.
+EVERY_TEST := --lib --bins --test '*'
 # Downloads run beside the compiler.
 SIDE_BY_SIDE := --no-print-directory --jobs
 # Tests in these binaries need root, namespaces or whole control planes.
@@ -16,6 +17,8 @@ PRIVILEGED := binary(/^(root_|e2e$$)/)
 ROLLOUT := (binary(e2e) and test(/^rollout::/))
 UPGRADE := (binary(e2e) and test(/^upgrade::/))
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or test(/(^|::)long_/))
+# These simulations try every step of every operation, or every pair of operations, and take a minute each.
+EXHAUSTIVE := (binary(plan) and test(/^(engine::(every_operation_(survives|can_be_paused)|an_abort_at_each)|conflicts::every_pair)/))
 # The only cluster of `make test`.
 BASICS := (binary(e2e) and test(=cluster::three_hosts_form_a_cluster_lose_one_and_are_restored_from_a_backup))
 # `make test-all` runs test-long in these groups, so that an interrupted run loses less.
@@ -51,9 +54,9 @@ lab-build:
 lab: lab-build ## start three hosts and two nodes, kill the VIP holder, the leader and a node, print the outage of the API and of a web application
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
 
-test: setup-test ## unit and property tests, and one cluster that loses a host and is restored from a backup (as root)
-	@$(MAKE) $(SIDE_BY_SIDE) basic-test-binaries kube
-	@scripts/test --no-root-tests '$(QUICK) and (not binary(e2e) or $(BASICS))'
+test: ## unit and property tests, and one cluster that loses a host and is restored from a backup (as root)
+	@$(MAKE) $(SIDE_BY_SIDE) test-binaries kube
+	@scripts/test --no-root-tests '$(QUICK) and (not (binary(e2e) or $(EXHAUSTIVE)) or $(BASICS))'
 
 ##@ Developing
 
@@ -84,14 +87,10 @@ cargo-config: rocksdb ## let plain cargo and editors use the cache's RocksDB and
 	@$(ENV); set -o noclobber; printf '[build]\ntarget-dir = %s\n\n[env]\nROCKSDB_LIB_DIR = %s\nROCKSDB_STATIC = "1"\n' \
 	  "$$(jq -n env.CARGO_TARGET_DIR)" "$$(jq -n env.ROCKSDB_LIB_DIR)" >.cargo/config.toml
 
-# `--test` adds the binaries that a plain `cargo test` leaves out, as in scripts/test.
-basic-test-binaries: rocksdb
-	@$(ENV); $(COMPILE_TESTS) --test e2e
+test-binaries: setup-test rocksdb
+	@$(ENV); scripts/stage tests "compiling the tests" $(NEXTEST) --exclude khactl-bench $(EVERY_TEST) --no-run
 
-test-binaries: setup rocksdb
-	@$(ENV); $(COMPILE_TESTS) --test '*'
-
-test-build:
+test-build: setup
 	@$(MAKE) $(SIDE_BY_SIDE) test-binaries node-binaries
 
 fix: rocksdb ## format the code, apply automatic lint fixes and regenerate docs/reference
@@ -162,8 +161,8 @@ release-test: setup node-binaries ## install the files of `make release` on test
 
 ##@ Longer tests
 
-test-e2e: test-build ## the root tests, and clusters that go through the main path of every capability; CI runs it after `make test` (as root)
-	@scripts/test '$(QUICK) and $(PRIVILEGED) and not $(BASICS)'
+test-e2e: test-build ## the root tests, the exhaustive simulations, and clusters that go through the main path of every capability; CI runs it after `make test` (as root)
+	@scripts/test '$(QUICK) and ($(PRIVILEGED) or $(EXHAUSTIVE)) and not $(BASICS)'
 
 test-all: ## everything: test-long, test-bench, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
 	@scripts/parts $(foreach group,unit data lifecycle nodes cluster,'test-long GROUP=$(group)') test-bench test-upgrade test-rollout \
@@ -175,7 +174,8 @@ test-long: setup rocksdb kube ## the tests of `make test` and `make test-e2e` wi
 	@scripts/oidc setup
 	@scripts/bmc setup
 	@scripts/setup storage
-	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test '$(IN_GROUP) and not ($(ROLLOUT) or $(UPGRADE))'
+	@KHACTL_ALL=1 KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-100000} KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} \
+	  KHACTL_LIFECYCLE_SEEDS=$${KHACTL_LIFECYCLE_SEEDS:-100} scripts/test '$(IN_GROUP) and not ($(ROLLOUT) or $(UPGRADE))'
 
 test-bench: setup rocksdb ## unit tests of the benchmarks, which `make test` does not compile
 	@$(ENV); $(NEXTEST) --profile ci -E 'package(khactl-bench)'

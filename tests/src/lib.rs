@@ -107,7 +107,7 @@ pub const LONG: Duration = Duration::from_mins(4);
 /// How thoroughly the tests run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tier {
-    /// `make test`: each capability once.
+    /// `make test` and `make test-e2e`: each capability once.
     Quick,
     /// `make test-all` (KHACTL_ALL): repetitions, and every variation.
     All,

@@ -39,7 +39,7 @@ const SLEEP_MIN: u64 = 100_000_000;
 const CLUSTER: [u8; 16] = *b"simulated leases";
 
 /// The default number of seeds; `make test-all` continues for three minutes.
-const SEEDS: u64 = 100_000;
+const SEEDS: u64 = 20_000;
 
 #[test]
 fn no_seed_finds_two_holders_and_every_seed_ends_with_one() {

@@ -12,7 +12,7 @@ use crate::rules::Rule;
 const SEARCH: u64 = 50_000;
 
 /// Seeds to run per bias with all rules enabled, from the bias's first seed.
-const SEEDS_OF_EACH: u64 = 1_000;
+const SEEDS_OF_EACH: u64 = 200;
 
 /// Starts at a seed known to expose the control, and tries later seeds in case the simulation has changed.
 fn assert_detected(control: Control) {

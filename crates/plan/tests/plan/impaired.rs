@@ -382,7 +382,7 @@ fn faults(hosts: u64) -> impl Strategy<Value = Vec<Fault>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: if std::env::var_os("KHACTL_ALL").is_some() { 3_000 } else { 600 }, rng_seed: RngSeed::Fixed(70), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: if std::env::var_os("KHACTL_ALL").is_some() { 3_000 } else { 150 }, rng_seed: RngSeed::Fixed(70), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn a_placement_that_serves_is_reached_and_kept(

@@ -108,7 +108,7 @@ fn no_sequence_at_the_highest_level_violates_the_rules_for_data() {
 fn simulate(start: &World, sequence: fn(u64) -> Vec<Action>) {
     let (first, count) = (
         setting("KHACTL_SIM_FIRST", 0),
-        setting("KHACTL_LIFECYCLE_SEEDS", 100),
+        setting("KHACTL_LIFECYCLE_SEEDS", 25),
     );
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
