@@ -100,7 +100,7 @@ fn status_has_the_promised_fields(cluster: &Cluster) {
         status.vip.holder == Some(cluster.holder())
             && status.components.len() >= HOSTS * COMPONENTS.len()
     });
-    assert_eq!(status.cluster, "e2ecluster");
+    assert_eq!(status.cluster, cluster.lab().name().as_str());
     for host in &status.hosts {
         assert_eq!(host.role, "control-plane");
         assert_eq!((host.raft.as_str(), host.etcd.as_str()), ("voter", "voter"));
