@@ -31,8 +31,10 @@ GROUP_cluster := binary(e2e) and not ($(DATA) or test(/^(lifecycle|nodes)::/))
 IN_GROUP = $(if $(GROUP),$(or $(GROUP_$(GROUP)),$(error GROUP must be unit, data, lifecycle, nodes or cluster)),all())
 # What depends most on the release: flags, health endpoints, log lines and leader election.
 PER_RELEASE := test(/^(cluster|supervision|config)::/)
+# Long tests that run on the other releases too.
+ALSO_PER_RELEASE := test(/^(config|external|resume|takeover)::|^lineage::long_a_range/)
 # Lab nodes and workers need Kubernetes 1.32 or newer.
-ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and $(QUICK)
+ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and ($(QUICK) or $(ALSO_PER_RELEASE))
 # Scripts that are newer than the check.
 SHELLCHECKED := .ci/run scripts/arm64 scripts/node-binaries scripts/rocksdb scripts/rustc-wrapper scripts/stage scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
   packaging/fence-agent scripts/bmc tests/bmc/recipe.sh tests/storage/prepare.sh \

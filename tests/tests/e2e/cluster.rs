@@ -5,7 +5,9 @@
 use std::{fs, thread};
 
 use khactl_lab::Signal;
-use khactl_tests::{COMPONENTS, Cluster, MayFail, SOON, Share, check_pki, now_ms, until};
+use khactl_tests::{
+    COMPONENTS, Cluster, MayFail, SOON, Share, Tier, check_pki, now_ms, tier, until,
+};
 use serde_json::{Value, json};
 
 const HOSTS: usize = 3;
@@ -41,12 +43,16 @@ fn three_hosts_survive_crashes_and_the_loss_of_any_host_and_of_all_and_the_last_
             dead_controllers_are_replaced_before_their_lease_expires(cluster);
         },
     );
-    cluster.serves_during("the loss of hosts", MayFail::AT_FAILOVER, || {
-        the_leaders_host_dies(cluster, &["first", "while-the-agent-is-dead"]);
-        any_other_host_dies(cluster);
-    });
+    let mut written = vec!["first", "while-the-agent-is-dead"];
+    if tier() > Tier::Quick {
+        cluster.serves_during("the loss of hosts", MayFail::AT_FAILOVER, || {
+            the_leaders_host_dies(cluster, &written);
+            any_other_host_dies(cluster);
+        });
+        written.extend(["without-the-leader", "without-another"]);
+    }
     crate::writes::no_acknowledged_write_is_lost_over_random_host_kills(cluster);
-    all_hosts_die_at_once(cluster);
+    all_hosts_die_at_once(cluster, &written);
     crate::membership::the_last_surviving_host_recovers_with_every_acknowledged_write(cluster);
 }
 
@@ -326,7 +332,7 @@ fn any_other_host_dies(cluster: &Cluster) {
     cluster.assert_there(&["first", "without-the-leader", "without-another"]);
 }
 
-fn all_hosts_die_at_once(cluster: &Cluster) {
+fn all_hosts_die_at_once(cluster: &Cluster, written: &[&str]) {
     cluster.step("all hosts lose their power at once");
     let names = cluster.names();
     thread::scope(|scope| {
@@ -341,12 +347,7 @@ fn all_hosts_die_at_once(cluster: &Cluster) {
         }
     });
     cluster.await_ready(HOSTS);
-    cluster.assert_there(&[
-        "first",
-        "while-the-agent-is-dead",
-        "without-the-leader",
-        "without-another",
-    ]);
+    cluster.assert_there(written);
     cluster.put("after-the-cold-start");
     every_host_runs_every_component_once(cluster);
 }

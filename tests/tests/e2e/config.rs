@@ -17,7 +17,7 @@ const ENCRYPTING: &str = "/etc/khactl/encrypting.yaml";
 const DECRYPTING: &str = "/etc/khactl/decrypting.yaml";
 
 #[test]
-fn no_change_of_the_spec_loses_data_or_leaves_a_host_unsupervised() {
+fn long_no_change_of_the_spec_loses_data_or_leaves_a_host_unsupervised() {
     let cluster = Cluster::boot("e2econfig", 3);
     let refusal = cluster.init_with("cp1", &spec(&cluster, &encryption(ENCRYPTING)));
     assert!(refusal.refused_with("KHA2333").wrong.contains(ENCRYPTING));

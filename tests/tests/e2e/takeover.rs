@@ -94,7 +94,7 @@ impl Fault {
 }
 
 #[test]
-fn two_leaders_never_act_at_once_and_one_always_takes_over() {
+fn long_two_leaders_never_act_at_once_and_one_always_takes_over() {
     let rounds = by_tier(1, 1, 20);
     let all = (&Fault::ALL[..], &Fault::SOME[..]);
     let quick = (
