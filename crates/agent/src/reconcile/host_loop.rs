@@ -13,6 +13,7 @@ use khactl_model::state::Host;
 use khactl_model::status::Problem;
 use khactl_pki::CertKind;
 use khactl_plan::effect::Effect;
+use khactl_plan::health::Traffic;
 use khactl_plan::{Cx, HostPlan, Paths, crash_of, exits_of, plan_host};
 use khactl_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -361,6 +362,12 @@ impl HostLoop {
     async fn report_to_leader(&self, report: HostReport) {
         match self.member.cluster.leader_address() {
             None => {
+                if let Some(peer) = self.peer_behind_bad_link()
+                    && let Ok(json) = serde_json::to_string(&report)
+                {
+                    // The answer may not be a leader's, so it is not used.
+                    let _ = self.send_report(peer, &json).await;
+                }
                 let now_ms = time::boot_ms();
                 self.member.fences.reported(&report, now_ms);
                 let unready = self.member.record_report(report, now_ms);
@@ -399,8 +406,17 @@ impl HostLoop {
         }
     }
 
-    /// Repeats the report once if the receiver names another leader. A host that accepts no connections never hears of an election, and
-    /// the new leader would otherwise take it for silent.
+    /// A running member that may know a leader of which this host, which does not lead, cannot hear. A host that accepts no connections
+    /// never learns the result of an election, and the new leader would otherwise take it for silent.
+    fn peer_behind_bad_link(&self) -> Option<SocketAddr> {
+        let (cluster, health) = (&self.member.cluster, self.member.health.current());
+        let mut peers = health.observations.keys().copied();
+        let id = peers.find(|id| !health.carries(cluster.record.host_id, *id, Traffic::Agents))?;
+        let address = cluster.state().host_by_id(id).map(Host::agent_address);
+        address.filter(|_| !cluster.raft.is_leader())
+    }
+
+    /// Repeats the report once if the receiver names another host as the leader.
     async fn send_report(
         &self,
         leader: SocketAddr,
