@@ -15,7 +15,7 @@ use super::{OLD, ROLLING, arguments, khactl, kubectl};
 const NEW: &str = "/var/lib/khactl/bundles/new";
 
 #[test]
-fn kubernetes_and_etcd_are_upgraded_under_traffic() {
+fn long_kubernetes_and_etcd_are_upgraded_under_traffic() {
     let old = bundle_of(OLD);
     let first = with_older_etcd(&old, "older-etcd");
     let cluster = Cluster::boot_nodes_of("kubeup", 3, 1, Path::new(&first.path()));

@@ -30,7 +30,7 @@ const SHORT_TIMES: &str = "    apiServer:
 const LATE: &str = "cp3";
 
 #[test]
-fn long_workloads_run_on_workers_and_survive_lost_hosts() {
+fn workloads_run_on_workers_and_survive_lost_hosts() {
     let cluster = Cluster::boot_with_workers("workers", 3, 2);
     cluster.form_from(&format!("{}{SHORT_TIMES}{ADDONS}", cluster.spec().yaml()));
 
