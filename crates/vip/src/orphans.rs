@@ -24,8 +24,9 @@ use probe::Prober;
 use shared::SharedClients;
 
 /// The pause before each round of probes. Linux answers one such segment per connection in 500 ms, so the early repetition only
-/// replaces a lost probe, and the later ones a lost answer.
-const ROUNDS_MS: &[u64] = &[0, 50, 500, 1_000, 2_000];
+/// replaces a lost probe, and the later ones a lost answer. Each of those follows an announcement of the VIP, without which the answer
+/// may still go to the previous holder.
+const ROUNDS_MS: &[u64] = &[0, 50, 500, 1_000, 2_000, 3_000];
 /// A client's answer follows the old route until the routers have converged. The first round waits for that, because a wasted answer
 /// costs 500 ms. The last rounds outlast a BGP hold time of 9 s.
 const ROUTED_ROUNDS_MS: &[u64] = &[150, 550, 550, 1_000, 1_000, 2_000, 2_000, 2_000, 2_000];
@@ -36,7 +37,7 @@ const BATCH_PAUSE: Duration = Duration::from_millis(5);
 const BIND_PAUSE: Duration = Duration::from_millis(2);
 const BIND_TRIES: usize = 500;
 /// The least time between two lists, and what each client adds to it. This bounds the traffic to 60 kB/s per peer for IPv4.
-const SHARE_PAUSE: Duration = Duration::from_millis(100);
+const SHARE_PAUSE: Duration = Duration::from_millis(10);
 const SHARE_PAUSE_PER_CLIENT: Duration = Duration::from_micros(100);
 /// An unchanged list is repeated for hosts that have restarted.
 const SHARE_AGAIN: Duration = Duration::from_secs(3);
@@ -185,8 +186,8 @@ impl Orphans {
                     };
                     tokio::select! {
                         () = self.probe_all(&current.listeners, rounds_ms) => {}
-                        // The routed rounds take too long for a late list to wait.
-                        () = self.arrived.notified(), if current.routed => {}
+                        // The rounds take too long for a late list to wait.
+                        () = self.arrived.notified() => {}
                     }
                 }
             };

@@ -1,17 +1,21 @@
-//! Schedules extra announcements after a link event: a peer returns, a link comes up, or another machine claims the VIP. The lease
-//! schedules the announcements after a takeover itself.
+//! Schedules extra announcements: after a link event, such as a returning peer, a link that comes up or another machine that claims the
+//! VIP, and in the seconds after a takeover. The lease schedules the first announcements of a takeover itself.
 
 const MS: u64 = 1_000_000;
 
 /// Switches and neighbours that were away may miss the first.
-const AT: [u64; 4] = [0, 20 * MS, 100 * MS, 500 * MS];
+pub(super) const AFTER_LINK_EVENT: &[u64] = &[0, 20 * MS, 100 * MS, 500 * MS];
+/// These are for a router that misses all announcements of the first half second. A round of connection resets follows each.
+pub(super) const AFTER_TAKEOVER: &[u64] = &[1_400 * MS, 3_000 * MS, 6_000 * MS];
 
 /// The minimum time between the starts of two bursts, so that two machines defending one address do not flood the link.
 const QUIET: u64 = 1_000 * MS;
 
 /// At most one burst runs, and one more waits.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Burst {
+    /// When each announcement is due, from the start of the burst.
+    at: &'static [u64],
     /// When the present or last one began; 0 before the first.
     begun: u64,
     /// Announcements sent in the current burst; `None` between bursts.
@@ -20,6 +24,15 @@ pub(super) struct Burst {
 }
 
 impl Burst {
+    pub(super) fn new(at: &'static [u64]) -> Self {
+        Self {
+            at,
+            begun: 0,
+            sent: None,
+            again: false,
+        }
+    }
+
     /// Requests a burst as soon as the rate limit allows.
     pub(super) fn request(&mut self, now: u64) {
         if self.sent.is_some() {
@@ -42,7 +55,7 @@ impl Burst {
     /// When the next one is due; `u64::MAX` if none is.
     pub(super) fn next(&self) -> u64 {
         self.sent
-            .and_then(|sent| AT.get(sent))
+            .and_then(|sent| self.at.get(sent))
             .map_or(u64::MAX, |at| self.begun + at)
     }
 
@@ -52,7 +65,7 @@ impl Burst {
             return false;
         }
         let sent = self.sent.map_or(0, |sent| sent + 1);
-        if sent < AT.len() {
+        if sent < self.at.len() {
             self.sent = Some(sent);
         } else if std::mem::take(&mut self.again) {
             (self.begun, self.sent) = (now.max(self.begun + QUIET), Some(0));
@@ -79,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_burst_announces_at_once_and_three_more_times() {
-        let mut burst = Burst::default();
+        let mut burst = Burst::new(AFTER_LINK_EVENT);
         assert!(!burst.take(u64::MAX - 1));
         burst.request(7_000 * MS);
         assert_eq!(run(&mut burst), [7_000, 7_020, 7_100, 7_500]);
@@ -87,7 +100,7 @@ mod tests {
 
     #[test]
     fn at_most_one_burst_starts_per_second() {
-        let mut burst = Burst::default();
+        let mut burst = Burst::new(AFTER_LINK_EVENT);
         burst.request(1_000 * MS);
         for _ in 0..50 {
             burst.request(1_001 * MS);

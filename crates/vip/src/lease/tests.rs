@@ -255,12 +255,24 @@ fn three_threads_have_one_holder_and_the_others_know_it() {
 }
 
 #[test]
+fn a_new_holder_repeats_its_announcements_before_the_regular_one_is_due() {
+    let cluster = Cluster::start(3);
+    let holder = cluster.await_holder(None);
+    let began = clock::monotonic();
+    let port = &cluster.ports[usize::from(holder) - 1];
+    until("four at once and three later", || {
+        port.state().announcements >= 7
+    });
+    assert!(clock::monotonic().saturating_sub(began) < Duration::from_secs(10));
+}
+
+#[test]
 fn a_returning_peer_makes_the_holder_announce_again() {
     let mut cluster = Cluster::start(3);
     let holder = cluster.await_holder(None);
     let state = cluster.ports[usize::from(holder) - 1].clone();
-    until("the burst of announcements", || {
-        state.state().announcements >= 4
+    until("the announcements of the takeover", || {
+        state.state().announcements >= 7
     });
     let peer = holder % 3 + 1;
     let silent = |peers: &[PeerSummary]| {

@@ -14,7 +14,7 @@ use khactl_lease::{
 use khactl_sys::realtime::{Permit, fifo_thread, lock_memory};
 use rustix::event::{PollFd, PollFlags, poll};
 
-use super::burst::Burst;
+use super::burst::{AFTER_LINK_EVENT, AFTER_TAKEOVER, Burst};
 use super::clock::{Watch, boottime_ns};
 use super::command::Commands;
 use super::config::Prepared;
@@ -72,6 +72,7 @@ struct Worker {
     counters: Counters,
     observation: Observation,
     burst: Burst,
+    late_burst: Burst,
     open_until: u64,
     unclosed: Unclosed,
     handover_delay: HandoverDelay,
@@ -111,7 +112,8 @@ pub(super) fn run_thread(parts: Parts) {
         watch,
         counters: Counters::default(),
         observation: Observation::new(boottime_ns()),
-        burst: Burst::default(),
+        burst: Burst::new(AFTER_LINK_EVENT),
+        late_burst: Burst::new(AFTER_TAKEOVER),
         open_until: 0,
         unclosed: Unclosed::inherited(boottime_ns()),
         handover_delay: HandoverDelay::default(),
@@ -182,6 +184,7 @@ impl Worker {
             let wake = lease
                 .wake()
                 .min(self.burst.next())
+                .min(self.late_burst.next())
                 .min(self.handover_delay.next());
             let mut wake = wake.min(self.unclosed.next()).min(self.fencing.wake());
             if !published || !listens {
@@ -346,13 +349,15 @@ impl Worker {
         }
     }
 
-    /// Sends the extra announcements after link events, only while the gate is open.
+    /// Sends the extra announcements, only while the gate is open.
     fn announce_again(&mut self) {
         let now = boottime_ns();
-        if now >= self.open_until {
-            self.burst.stop();
-        } else if self.burst.take(now) {
-            self.port.announce();
+        for burst in [&mut self.burst, &mut self.late_burst] {
+            if now >= self.open_until {
+                burst.stop();
+            } else if burst.take(now) {
+                self.port.announce();
+            }
         }
     }
 
@@ -427,6 +432,7 @@ impl Worker {
                 Effect::AddAddress => {
                     if boottime_ns() < self.open_until {
                         self.port.add_address();
+                        self.late_burst.request(boottime_ns());
                     }
                 }
                 Effect::Announce => {
