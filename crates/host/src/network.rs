@@ -54,6 +54,20 @@ pub fn mtu_of(address: IpAddr) -> Option<u32> {
     khactl_netlink::route::link(&mut channel, index).ok()?.mtu
 }
 
+/// Closes the TCP connections from an address that this host no longer has, and returns their number. While it has the address, it closes
+/// none and returns `None`.
+pub async fn close_orphans_of(address: IpAddr) -> std::io::Result<Option<usize>> {
+    crate::offload::offload(move || {
+        // They are listed first, so that none of them can be from a time after the address has returned.
+        let sockets = khactl_netlink::sockets::list_from(address)?;
+        if interface_of(&khactl_sys::interfaces::list()?, address).is_some() {
+            return Ok(None);
+        }
+        khactl_netlink::sockets::close(&sockets).map(Some)
+    })
+    .await
+}
+
 /// Free and total bytes of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {

@@ -39,6 +39,11 @@ impl Channel {
         Self::open(Some(rustix::net::netlink::NETFILTER), 0)
     }
 
+    /// The sockets of all processes.
+    pub fn sockets() -> io::Result<Self> {
+        Self::open(Some(rustix::net::netlink::SOCK_DIAG), 0)
+    }
+
     fn open(protocol: Option<Protocol>, groups: u32) -> io::Result<Self> {
         let socket = rustix::net::socket_with(
             AddressFamily::NETLINK,

@@ -6,3 +6,4 @@ pub mod icmp;
 pub mod message;
 pub mod route;
 pub mod segment;
+pub mod sockets;

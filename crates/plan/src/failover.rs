@@ -2,6 +2,7 @@
 
 pub mod endpoints;
 pub(crate) mod lease_profile;
+pub mod lost_writes;
 pub(crate) mod placement;
 pub mod reachability;
 pub mod services;

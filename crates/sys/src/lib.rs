@@ -21,4 +21,5 @@ pub mod process_stat;
 pub mod readable;
 pub mod realtime;
 mod realtime_group;
+pub mod tcp;
 pub mod tree;

@@ -1,6 +1,8 @@
 //! Planned transfers, khavip failures and live spec changes on one cluster. Each must leave the VIP on exactly one host, and never give
 //! it two holders.
 
+use std::io::ErrorKind;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use khactl_lab::oracle::Oracle;
@@ -66,6 +68,8 @@ fn the_vip_and_the_leadership_go_where_they_are_sent_and_a_killed_khavip_comes_b
         cluster.serves_during("this part", may_fail, || part(&cluster));
         one_holder_at_any_time(&oracle);
     }
+    cluster.await_ready(HOSTS);
+    crate::writes::writes_to_a_lost_etcd_leader_are_ended_and_no_others(&cluster);
 }
 
 /// Panics if two hosts answered for the VIP at once, since the cluster was made.
@@ -151,8 +155,22 @@ fn the_vip_goes_to_every_host(cluster: &Cluster) {
         cluster.step(&format!(
             "{asked} is asked to move the VIP from {from} to {to}"
         ));
+        // Like the holder's kubelet, this client has the VIP at both ends. The filter drops the balancer's reset, which in a real
+        // handover only sometimes arrives before the address is removed.
+        let own = cluster.inside(&from, || TcpStream::connect((VIP, 6443)).expect("the VIP"));
+        let port = own.local_addr().expect("an address").port();
+        let lose_reset = format!(
+            "add table inet own; add chain inet own in {{ type filter hook input priority 0; }}; \
+             add rule inet own in ip daddr {VIP} tcp dport {port} drop"
+        );
+        cluster.run(&from, "nft", &[&lose_reset]).ok();
         let answer = printed(cluster, &asked, &["vip", "transfer", &to]);
         assert_eq!(answer, json!({"moved": true, "from": from, "to": to}));
+        let error = until("the former holder's own client is told", SOON, || {
+            own.take_error().expect("a socket")
+        });
+        assert_eq!(error.kind(), ErrorKind::ConnectionAborted);
+        cluster.run(&from, "nft", &["delete table inet own"]).ok();
         assert_eq!(cluster.holders(), [to.as_str()]);
         let again = printed(cluster, &from, &["vip", "transfer", &to]);
         assert_eq!(again["moved"], false, "{again}");

@@ -40,6 +40,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
             () = Poller::default().run(&agent, &member) => {}
             () = defragment_loop(&agent, &member) => {}
             () = super::comparison_loop::run(&member) => {}
+            () = Box::pin(super::lost_writes::run(&agent, &member)) => {}
         }
     });
 }
@@ -60,6 +61,8 @@ struct Poller {
     pid: Option<u32>,
     client: Option<EtcdClient>,
     spec: CurrentSpec,
+    /// The member ID of the leader in the last status.
+    leader: Option<u64>,
     read_at_ms: u64,
     stalled_since_ms: Option<u64>,
     corrupt_since_ms: Option<u64>,
@@ -86,6 +89,7 @@ impl Poller {
             let stalled = self.stalled_since_ms;
             let stalled = stalled.is_some_and(|since| time::boot_ms() - since >= STALLED_MS);
             member.views.etcd.send_modify(|view| {
+                view.leader = health.as_ref().and(self.leader);
                 view.health = health;
                 view.answered_ms = time::boot_ms();
                 view.stalled = pid.filter(|_| stalled);
@@ -135,6 +139,7 @@ impl Poller {
         }
         let status = client.status().await.ok()?;
         self.client = Some(client);
+        self.leader = Some(status.leader).filter(|id| *id != 0);
         let (_, spec) = self
             .spec
             .on_host(&member.cluster.state(), member.cluster.record.host_id)?;

@@ -95,6 +95,8 @@ pub struct VipView {
 pub struct EtcdView {
     /// The member's status; `None`: it does not answer.
     pub health: Option<EtcdHealth>,
+    /// The member ID of the leader that it names.
+    pub leader: Option<u64>,
     /// When `health` was read, in milliseconds of CLOCK_BOOTTIME.
     pub answered_ms: u64,
     /// The process that has not answered reads from its own database for ten minutes.

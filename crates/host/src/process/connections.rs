@@ -1,11 +1,14 @@
 //! The sockets of another process.
 
-use std::net::{Shutdown, TcpStream};
-use std::os::fd::RawFd;
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
+use std::os::fd::{OwnedFd, RawFd};
 use std::path::Path;
 
 use khactl_sys::pidfd::PidFd;
+use khactl_sys::tcp::{self, Idle};
 use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
+
+use crate::offload::offload;
 
 /// The inode and the descriptor of each open socket of a process, given its directory in `/proc`.
 pub fn open_sockets(process: &Path) -> Vec<(u64, RawFd)> {
@@ -23,16 +26,33 @@ pub fn open_sockets(process: &Path) -> Vec<(u64, RawFd)> {
         .collect()
 }
 
-/// Closes the connections that a process has accepted on a port, and returns their number. It closes none if the kernel denies
-/// access to the process.
+/// A duplicate of each socket of a process, one at a time. There is none if the kernel denies access to the process.
+fn duplicates(pid: u32, process: &OwnedFd) -> impl Iterator<Item = TcpStream> {
+    open_sockets(&Path::new("/proc").join(pid.to_string()))
+        .into_iter()
+        .filter_map(move |(_, number)| pidfd_getfd(process, number, PidfdGetfdFlags::empty()).ok())
+        .map(TcpStream::from)
+}
+
+/// Duplicates of the TCP connections of a process to one address, given its PID and its pidfd. A connection stays open for as long as its
+/// duplicate does, so drop them soon.
+pub async fn peer_connections(pid: u32, process: OwnedFd, peer: IpAddr) -> Vec<(TcpStream, Idle)> {
+    offload(move || {
+        let is_peer = |found: SocketAddr| found.ip().to_canonical() == peer;
+        duplicates(pid, &process)
+            .filter(|socket| socket.peer_addr().is_ok_and(is_peer))
+            .filter_map(|socket| tcp::idle(&socket).ok().map(|idle| (socket, idle)))
+            .collect()
+    })
+    .await
+}
+
+/// Closes the connections that a process has accepted on a port, and returns their number.
 pub(super) fn disconnect_clients(process: &PidFd, port: u16) -> usize {
     let Ok(pidfd) = process.descriptor() else {
         return 0;
     };
-    open_sockets(&Path::new("/proc").join(process.pid().to_string()))
-        .into_iter()
-        .filter_map(|(_, number)| pidfd_getfd(&pidfd, number, PidfdGetfdFlags::empty()).ok())
-        .map(TcpStream::from)
+    duplicates(process.pid(), &pidfd)
         .filter(|socket| socket.local_addr().is_ok_and(|own| own.port() == port))
         .filter(|socket| socket.peer_addr().is_ok() && socket.shutdown(Shutdown::Both).is_ok())
         .count()

@@ -84,6 +84,10 @@ actions! {
         "Resets the connections from a host's own components to another host's slow API server, so that they use the local one again.";
     CloseDeadConnection "close-dead-connection" Interrupt Continues None, Limit::None, None,
         "Times out a client that sends nothing, and an etcd peer connection that is not acknowledged.";
+    EndLostWrites "end-lost-writes" Interrupt Continues None, Limit::Every(1), Some(event::AUTOMATION),
+        "Closes an API server's connections to its etcd member if they may wait for a write to a lost leader, once etcd has a new one.";
+    CloseVipConnections "close-vip-connections" Interrupt Continues None, Limit::None, Some(event::AUTOMATION),
+        "Closes a former holder's own connections from the VIP, once another host holds it.";
     ResetPodApiConnections "reset-pod-api-connections" Interrupt Continues None, Limit::None, Some(event::AUTOMATION),
         "Resets the Pods' connections to the API server of a lost host.";
     ResetPodConnections "reset-pod-connections" Interrupt Continues LostNodes, Limit::None, Some(event::AUTOMATION),

@@ -48,6 +48,15 @@ impl EtcdProfile {
     }
 }
 
+impl super::ComponentSpec {
+    /// For etcd: the time between the leader's heartbeats, from `extraArgs` or else from the profile.
+    pub fn heartbeat_ms(&self) -> u32 {
+        let flag = self.extra_args.get("heartbeat-interval");
+        flag.and_then(|value| value.parse().ok())
+            .unwrap_or_else(|| self.profile.heartbeat_ms())
+    }
+}
+
 pub(super) fn read(r: &mut Reader, etcd: &Fields<'_>, extra_args: &ExtraArgs) -> EtcdProfile {
     let words = [EtcdProfile::Standard, EtcdProfile::Fast].map(|profile| (profile.name(), profile));
     let profile = r.value(etcd, "profile", EtcdProfile::default(), |scalar| {

@@ -32,7 +32,7 @@ pub fn check(spec: &ClusterSpec, witness: &str, round_trip_us: Option<u32>) -> F
         ));
     }
     let distance_ms = round_trip_us.div_ceil(1_000);
-    let heartbeat_ms = heartbeat_ms(spec);
+    let heartbeat_ms = spec.control_plane.etcd.heartbeat_ms();
     if spec.control_plane.mode == Mode::Managed && distance_ms > heartbeat_ms {
         exceeded.push(format!("etcd's heartbeat of {heartbeat_ms} ms"));
         advice.push(if distance_ms <= EtcdProfile::Standard.heartbeat_ms() {
@@ -54,11 +54,4 @@ pub fn check(spec: &ClusterSpec, witness: &str, round_trip_us: Option<u32>) -> F
         format!("{text}, which is too long for {}", exceeded.join(" and ")),
         advice.join(", and "),
     )
-}
-
-fn heartbeat_ms(spec: &ClusterSpec) -> u32 {
-    let etcd = &spec.control_plane.etcd;
-    let flag = etcd.extra_args.get("heartbeat-interval");
-    flag.and_then(|value| value.parse().ok())
-        .unwrap_or_else(|| etcd.profile.heartbeat_ms())
 }
