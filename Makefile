@@ -244,7 +244,7 @@ bench: build kube package bench-balancer ## benchmark the release build and its 
 	  scripts/bench khactl-bench-failover --contenders khactl-lan,khactl-fast \
 	  --only apiserver-killed,apiserver-killed-loopback --fresh --journal "$$KHACTL_CACHE/bench-failover/bench.jsonl"
 
-bench-clients: build kube package ## compare the client impact of a lost host with keepalived and haproxy (about 40 minutes); writes docs/benchmarks
+bench-clients: build kube package ## compare the client impact of a lost host with keepalived and haproxy (about an hour); writes docs/benchmarks
 	@scripts/setup failover
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-failover clients --into docs/benchmarks
 

@@ -73,11 +73,20 @@ impl Disturbance {
     pub fn violations(self, length: Duration, effects: Effects) -> Vec<String> {
         match self {
             Self::Overload => effects.all(),
-            Self::Shared(_) => [effects.exits, effects.replaced_leaders, effects.moves].concat(),
+            Self::Shared(_) => [
+                effects.exits,
+                effects.replaced_leaders,
+                effects.moves,
+                effects.early_elections,
+            ]
+            .concat(),
             _ if length > SHORT => Vec::new(),
-            Self::Interruption(None) => [effects.exits, effects.cut_watches].concat(),
+            Self::Interruption(None) => {
+                [effects.exits, effects.cut_watches, effects.early_elections].concat()
+            }
+            Self::Interruption(Some(_)) => effects.exits,
             // Members are paused one after another, so the VIP may move even if all are.
-            Self::Interruption(Some(_)) | Self::Freeze(_) => effects.exits,
+            Self::Freeze(_) => [effects.exits, effects.early_elections].concat(),
         }
     }
 }
@@ -100,15 +109,23 @@ mod tests {
     #[test]
     fn the_kind_and_the_length_decide_which_effects_are_violations() {
         for (disturbance, length, expected) in [
-            (Disturbance::Overload, 2 * SHORT, "exit leader move watch"),
+            (
+                Disturbance::Overload,
+                2 * SHORT,
+                "exit leader move watch election",
+            ),
             (
                 Disturbance::Shared(Fault::SlowDisk),
                 2 * SHORT,
-                "exit leader move",
+                "exit leader move election",
             ),
-            (Disturbance::Interruption(None), SHORT, "exit watch"),
+            (
+                Disturbance::Interruption(None),
+                SHORT,
+                "exit watch election",
+            ),
             (Disturbance::Interruption(Some(0)), SHORT, "exit"),
-            (Disturbance::Freeze(None), SHORT, "exit"),
+            (Disturbance::Freeze(None), SHORT, "exit election"),
             (Disturbance::Interruption(None), 2 * SHORT, ""),
         ] {
             let effects = Effects {
@@ -116,6 +133,7 @@ mod tests {
                 replaced_leaders: vec!["leader".to_owned()],
                 moves: vec!["move".to_owned()],
                 cut_watches: vec!["watch".to_owned()],
+                early_elections: vec!["election".to_owned()],
             };
             assert_eq!(disturbance.violations(length, effects).join(" "), expected);
         }

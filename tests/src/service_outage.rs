@@ -26,6 +26,8 @@ const QUIET: Duration = Duration::from_secs(4);
 /// The time from the power cut to the start of the last attempt that failed.
 #[derive(Debug, Clone, Copy)]
 pub struct Outage {
+    /// When the power was cut, in microseconds since boot.
+    pub cut_us: u64,
     pub service: Duration,
     pub dns: Duration,
 }
@@ -151,6 +153,7 @@ impl Cluster {
             let dns = scope.spawn(|| measure(resolve, DNS));
             self.host(lost).kill().expect("a power cut");
             Outage {
+                cut_us: cut_at,
                 service: service.join().expect("a measurement"),
                 dns: dns.join().expect("a measurement"),
             }

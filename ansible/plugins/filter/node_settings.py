@@ -38,6 +38,7 @@ Settings = Mapping[str, Any]
 
 # As DEFAULT_COREDNS_SINCE in crates/model/src/releases.rs.
 COREDNS_SINCE = 34
+KEPT_FLAGS = {"kube-api-qps": ("controllerManager", "200"), "kube-api-burst": ("controllerManager", "300"), "goaway-chance": ("apiServer", "0.001")}
 KEPT_ADDONS = ("metricsServer", "localStorage", "networkPolicy")
 # On the members. The role owns everything in it.
 DIRECTORY = "/etc/khactl/pull-files"
@@ -148,20 +149,20 @@ def kept_settings(document: Settings | None, from_backup: bool = False) -> dict[
     spec = (document or {}).get("spec", {})
     nodes, addons = spec.get("nodes") or {}, spec.get("addons") or {}
     kept = {"protectHosts": nodes.get("protectHosts"), "standardPaths": (nodes.get("containerd") or {}).get("standardPaths")}
-    flags = ((spec.get("controlPlane") or {}).get("controllerManager") or {}).get("extraArgs") or {}
-    # Other values came from the inventory, and go when it no longer has them.
-    limit = {"kube-api-qps": "200", "kube-api-burst": "300"}
-    kept.update({name: value for name, value in limit.items() if str(flags.get(name)) == value})
+    for name, (component, value) in KEPT_FLAGS.items():
+        flags = ((spec.get("controlPlane") or {}).get(component) or {}).get("extraArgs") or {}
+        # Other values came from the inventory, and go when it no longer has them.
+        kept[name] = value if str(flags.get(name)) == value else None
     kept["minVersion"] = (addons.get("coredns") or {}).get("minVersion")
     kept.update({name: {"enabled": (addons[name] or {}).get("enabled", True)} for name in KEPT_ADDONS if name in addons})
-    return {name: value for name, value in kept.items() if value is not None and (name in limit or not from_backup)}
+    return {name: value for name, value in kept.items() if value is not None and (name in KEPT_FLAGS or not from_backup)}
 
 
 def with_kept_settings(document: Settings, kept: Settings) -> dict[str, Any]:
     """Adds the result of `kept_settings` where the inventory sets nothing. They come last, so that a rerun writes the same text."""
     parents = {"protectHosts": ["nodes"], "standardPaths": ["nodes", "containerd"], "minVersion": ["addons", "coredns"]}
     parents.update({name: ["addons"] for name in KEPT_ADDONS})
-    parents.update({flag: ["controlPlane", "controllerManager", "extraArgs"] for flag in ("kube-api-qps", "kube-api-burst")})
+    parents.update({flag: ["controlPlane", component, "extraArgs"] for flag, (component, _) in KEPT_FLAGS.items()})
     result = copy.deepcopy(dict(document))
     minor = re.match(r"v?1\.(\d+)", str((result["spec"].get("controlPlane") or {}).get("kubernetesVersion")))
     for name in sorted(kept):

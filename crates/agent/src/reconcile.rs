@@ -1,6 +1,7 @@
 //! The loops that compare actual with desired state, and execute the effects that `khactl_plan` returns.
 
 mod comparison_loop;
+pub(crate) mod dead_sockets;
 pub(crate) mod endpoints;
 mod etcd_access;
 pub(crate) mod etcd_loop;
@@ -10,7 +11,7 @@ pub(crate) mod executor;
 pub(crate) mod health;
 pub(crate) mod host_loop;
 pub(crate) mod leader_loop;
-mod lost_writes;
+pub(crate) mod lost_leader;
 pub(crate) mod nodes;
 pub(crate) mod observe;
 pub(crate) mod own_files;
@@ -24,5 +25,4 @@ pub(crate) mod services;
 pub(crate) mod takeover;
 pub(crate) mod vip_loop;
 pub(crate) mod vip_route;
-pub(crate) mod vip_sockets;
 pub(crate) mod workloads;

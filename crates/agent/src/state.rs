@@ -13,6 +13,7 @@ pub(crate) mod fences;
 pub(crate) mod health;
 pub(crate) mod identities;
 mod identity_copy;
+pub(crate) mod incidents;
 pub(crate) mod leader_status;
 pub(crate) mod local_store;
 pub(crate) mod machine;

@@ -235,6 +235,7 @@ impl Backend {
             weight: state.config.weight,
             healthy: state.health.is_healthy(),
             suspect: state.suspicion.is_suspect(),
+            starting: state.health.is_unhealthy() && state.record.is_starting(monotonic()),
             draining: state.config.draining,
             preferred: prefers && state.config.preferred,
             open: self.counters.open.load(Ordering::Relaxed),

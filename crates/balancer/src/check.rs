@@ -150,7 +150,8 @@ impl Check {
         let mut stream = TcpStream::connect(address).await.map_err(|cause| Unready {
             why: format!("connecting failed: {cause}"),
             kind: match cause.kind() {
-                ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Failure::Broken,
+                ErrorKind::ConnectionRefused => Failure::Refused,
+                ErrorKind::ConnectionReset => Failure::Broken,
                 _ => Failure::Unreachable,
             },
         })?;

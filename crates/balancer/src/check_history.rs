@@ -21,10 +21,16 @@ const BUSY_GRACE: Duration = Duration::from_secs(3);
 /// For how long a backend may be unreachable while no other remote one answers either. The fault is then probably the network's.
 const ISOLATION_GRACE: Duration = Duration::from_secs(6);
 
+/// For how long a backend that has opened its port again gets no client before its first successful check. An API server that is
+/// starting denies permitted requests. The limit keeps a wrong check from causing a lasting outage.
+const START_TIME: Duration = Duration::from_secs(20);
+
 /// What a failed check says about the backend's open connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// It refused or closed the connection.
+    /// Nothing listens at its port.
+    Refused,
+    /// It closed the connection, or its answer was not valid.
     Broken,
     /// Its kernel neither accepts nor refuses a connection.
     Unreachable,
@@ -77,6 +83,8 @@ pub struct CheckHistory {
     shutdown: Option<Duration>,
     /// When it began to refuse connections.
     closed_at: Duration,
+    /// When it last refused a connection, unless it has passed a check since.
+    refused_at: Option<Duration>,
     /// How the last check failed; `None` if it passed.
     failure: Option<Failure>,
     /// When it was last found busy while it was unhealthy.
@@ -102,18 +110,24 @@ impl CheckHistory {
         if changed {
             (self.changed_at, self.busy_at) = (now, None);
         }
-        if self.failure != Some(Failure::Broken) {
+        if !matches!(self.failure, Some(Failure::Refused | Failure::Broken)) {
             self.closed_at = now;
         }
         if std::mem::replace(&mut self.failure, failure) == Some(Failure::Unreachable) {
             self.reachable_since = now;
         }
         match failure {
-            None => self.shutdown = None,
+            None => (self.shutdown, self.refused_at) = (None, None),
+            Some(Failure::Refused) => self.refused_at = Some(now),
             Some(Failure::ShuttingDown) => self.shutdown = self.shutdown.or(Some(now)),
             Some(Failure::Busy) => self.busy_at = Some(now),
             Some(_) => {}
         }
+    }
+
+    /// Whether it has not been ready since it started.
+    pub fn is_starting(&self, now: Duration) -> bool {
+        self.refused_at.is_some_and(|at| now < at + START_TIME)
     }
 
     /// Whether this unhealthy backend is only slow. `is_spared` is that of its configuration.
@@ -144,7 +158,7 @@ impl CheckHistory {
         }
         match self.failure? {
             Failure::Declined => None,
-            Failure::Broken => Some(Reset::Dead),
+            Failure::Refused | Failure::Broken => Some(Reset::Dead),
             Failure::Unreachable => (self.is_unreachable_alone(is_spared, peers)
                 || now >= self.changed_at + ISOLATION_GRACE)
                 .then_some(Reset::Dead),
@@ -156,7 +170,7 @@ impl CheckHistory {
     /// until then, so the closed port can be the first sign.
     fn is_finishing(&self, now: Duration) -> bool {
         match self.failure {
-            Some(Failure::Broken) => now < self.closed_at + SHUTDOWN_GRACE,
+            Some(Failure::Refused | Failure::Broken) => now < self.closed_at + SHUTDOWN_GRACE,
             Some(Failure::Unreachable) => false,
             _ => self.shutdown.is_some(),
         }
@@ -230,6 +244,18 @@ mod tests {
             hangs.reset(false, &passes(1_251), ms(1_252)),
             Some(Reset::Stalled)
         );
+    }
+
+    #[test]
+    fn a_backend_is_starting_from_a_refusal_until_it_passes_or_for_twenty_seconds() {
+        for kind in [Failure::Broken, Failure::NotReady, Failure::Unreachable] {
+            assert!(!failing(kind).is_starting(ms(1_300)), "{kind:?}");
+        }
+        let mut restarted = failing(Failure::Refused);
+        restarted.note(ms(2_000), Some(Failure::NotReady), false, ms(2_001));
+        assert!(restarted.is_starting(ms(21_249)) && !restarted.is_starting(ms(21_250)));
+        restarted.note(ms(3_000), None, false, ms(3_001));
+        assert!(!restarted.is_starting(ms(3_002)));
     }
 
     #[test]

@@ -45,6 +45,10 @@ impl ClientSet {
         self.open.contains(&flow)
     }
 
+    pub(crate) fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// The clients that may consider themselves connected: the open ones first, then those whose reset may have been lost.
     pub fn waiting(&self, now: Duration) -> impl Iterator<Item = Flow> {
         let cut = self.cut.iter().filter(move |(flow, at)| {

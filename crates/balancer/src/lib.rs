@@ -19,6 +19,7 @@ mod health;
 mod latency;
 mod limit;
 mod listener;
+mod lull;
 mod node_check;
 mod node_dial;
 mod permits;

@@ -18,6 +18,8 @@ pub struct Candidate {
     pub healthy: bool,
     /// A connection or check failed since its last successful check.
     pub suspect: bool,
+    /// It has not been ready since it started.
+    pub starting: bool,
     /// It is about to be stopped.
     pub draining: bool,
     /// It ranks above the others for this client.
@@ -38,7 +40,7 @@ impl Picker {
     /// The order in which to try the backends, as indices into `candidates`.
     ///
     /// Healthy ones that are not about to be stopped; if there are none, healthy ones; if there are none
-    /// either, all: a wrong check must not be what takes the service down. Suspects come last.
+    /// either, all that are not starting: a wrong check must not be what takes the service down. Suspects come last.
     pub fn order(
         &mut self,
         method: Method,
@@ -114,7 +116,7 @@ fn usable(candidates: &[Candidate]) -> Vec<usize> {
         order = those(&|candidate| candidate.healthy);
     }
     if order.is_empty() {
-        order = those(&|_| true);
+        order = those(&|candidate| !candidate.starting);
     }
     order
 }
@@ -166,6 +168,7 @@ mod tests {
             weight: 1,
             healthy: true,
             suspect: false,
+            starting: false,
             draining: false,
             preferred: false,
             open: 0,
@@ -257,14 +260,19 @@ mod tests {
     }
 
     #[test]
-    fn all_are_tried_when_none_is_healthy() {
-        let none = three().map(|candidate| Candidate {
+    fn all_but_the_starting_ones_are_tried_when_none_is_healthy() {
+        let mut none = three().map(|candidate| Candidate {
             healthy: false,
             ..candidate
         });
         assert_eq!(
             Picker::default().order(Method::RoundRobin, &none, CLIENT),
             [0, 1, 2]
+        );
+        none[1].starting = true;
+        assert_eq!(
+            Picker::default().order(Method::RoundRobin, &none, CLIENT),
+            [0, 2]
         );
     }
 

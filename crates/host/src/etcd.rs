@@ -2,6 +2,7 @@
 //!
 //! Errors distinguish a cluster that is not ready from an invalid request. Retrying is up to the caller.
 
+pub mod campaign;
 mod data;
 pub(crate) mod failure;
 mod maintenance;

@@ -59,7 +59,7 @@ pub fn mtu_of(address: IpAddr) -> Option<u32> {
 pub async fn close_orphans_of(address: IpAddr) -> std::io::Result<Option<usize>> {
     crate::offload::offload(move || {
         // They are listed first, so that none of them can be from a time after the address has returned.
-        let sockets = khactl_netlink::sockets::list_from(address)?;
+        let sockets = khactl_netlink::sockets::list(false, |it| it.local.ip() == address)?;
         if interface_of(&khactl_sys::interfaces::list()?, address).is_some() {
             return Ok(None);
         }

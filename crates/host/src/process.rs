@@ -48,7 +48,7 @@ use crate::files::{self, Attributes};
 use crate::offload::offload;
 use crate::users;
 
-pub use connections::{open_sockets, peer_connections};
+pub use connections::{PeerSockets, open_sockets, peer_connections};
 pub use name::ProcessName;
 use record::ExitReason;
 use slot::{Slot, Stop};

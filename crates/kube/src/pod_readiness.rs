@@ -27,6 +27,8 @@ pub struct Pod {
 struct Status {
     /// With all their fields, because a patch replaces the list.
     conditions: Vec<Value>,
+    #[serde(rename = "podIPs")]
+    pod_ips: Vec<Value>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -68,6 +70,13 @@ impl Pod {
 
     pub fn namespace(&self) -> &str {
         &self.metadata.namespace
+    }
+
+    pub fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.status
+            .pod_ips
+            .iter()
+            .filter_map(|it| it["ip"].as_str())
     }
 
     fn is_ready(&self) -> bool {

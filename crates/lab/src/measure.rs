@@ -24,6 +24,8 @@ pub enum SampleKind {
     Write,
     /// A ConfigMap read.
     Read,
+    /// A write of a client that keeps its connection and waits for each answer.
+    WaitingWrite,
 }
 
 /// One attempt.

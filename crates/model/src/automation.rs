@@ -46,6 +46,7 @@ pub enum Switch {
     Repair,
     Fencing,
     Failback,
+    EarlyElection,
 }
 
 /// How often one host may take an action on one subject. Times are seconds.
@@ -97,6 +98,10 @@ impl Policy {
             (Switch::Repair, spec.repair.automatic),
             (Switch::Fencing, withdraws && fences),
             (Switch::Failback, spec.vip.failback),
+            (
+                Switch::EarlyElection,
+                spec.failover.early_election != Some(false),
+            ),
         ];
         let off = switches.into_iter().filter(|(_, is_on)| !is_on);
         Self {

@@ -1,7 +1,8 @@
 //! Closes TCP connections of any process in this network namespace, as `ss --kill` does.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::LazyLock;
 
 use crate::channel::Channel;
 use crate::message::{ACK, DUMP, Message};
@@ -10,50 +11,80 @@ use crate::route::family;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const SOCK_DESTROY: u16 = 21;
 const TCP: u8 = 6;
-/// The bits of the states `ESTABLISHED` and `SYN_SENT`, in which a program waits for its peer.
-const WAITING: u32 = 1 << 1 | 1 << 2;
+/// The bits of the two states in which a program waits for its peer.
+const ESTABLISHED: u32 = 1 << 1;
+const SYN_SENT: u32 = 1 << 2;
 
 /// `inet_diag_sockid`: both ports, both addresses, the interface, and a cookie that no later socket shares.
 type SocketId = [u8; 48];
 
-/// A TCP connection as the kernel has listed it.
+/// A TCP connection as the kernel has listed it. An IPv4 connection has IPv4 addresses, even on an IPv6 socket.
 #[derive(Debug)]
 pub struct Socket {
+    pub local: SocketAddr,
+    pub remote: SocketAddr,
+    pub inode: u64,
     family: u8,
     id: SocketId,
 }
 
-fn request(kind: u16, flags: u16, family: u8, id: &SocketId) -> Message {
-    let fixed = [&[family, TCP, 0, 0], &WAITING.to_ne_bytes(), &id[..]].concat();
+impl Socket {
+    /// Reads an `inet_diag_msg`: four bytes of state, the ID, four other numbers and the inode.
+    fn parse(bytes: &[u8], is_ipv4: bool) -> Option<Self> {
+        let id: SocketId = *bytes.get(4..)?.first_chunk()?;
+        let end = |port_at: usize, address_at: usize| {
+            let address = if is_ipv4 {
+                IpAddr::from(*id[address_at..].first_chunk::<4>()?)
+            } else {
+                IpAddr::from(*id[address_at..].first_chunk::<16>()?).to_canonical()
+            };
+            Some(SocketAddr::new(
+                address,
+                u16::from_be_bytes(*id[port_at..].first_chunk()?),
+            ))
+        };
+        Some(Self {
+            local: end(0, 4)?,
+            remote: end(2, 20)?,
+            inode: u32::from_ne_bytes(*bytes.get(68..)?.first_chunk()?).into(),
+            family: *bytes.first()?,
+            id,
+        })
+    }
+}
+
+fn request(kind: u16, flags: u16, family: u8, states: u32, id: &SocketId) -> Message {
+    let fixed = [&[family, TCP, 0, 0], &states.to_ne_bytes(), &id[..]].concat();
     let mut message = Message::default();
     message.begin(kind, flags, &fixed);
     message
 }
 
-/// The connections whose local address is `local`.
-pub fn list_from(local: IpAddr) -> io::Result<Vec<Socket>> {
-    let forms = match local {
-        // An IPv6 socket can carry an IPv4 connection.
-        IpAddr::V4(address) => {
-            let mapped = address.to_ipv6_mapped();
-            vec![
-                (family(local), address.octets().to_vec()),
-                (family(mapped.into()), mapped.octets().to_vec()),
-            ]
-        }
-        IpAddr::V6(address) => vec![(family(local), address.octets().to_vec())],
-    };
+/// The selected connections among those that are being opened and, unless `only_opening`, those that are established.
+pub fn list(only_opening: bool, select: impl Fn(&Socket) -> bool) -> io::Result<Vec<Socket>> {
+    let states = SYN_SENT | if only_opening { 0 } else { ESTABLISHED };
     let (mut channel, mut found) = (Channel::sockets()?, Vec::new());
-    for (family, address) in forms {
-        let list = request(SOCK_DIAG_BY_FAMILY, DUMP, family, &[0; 48]);
+    for any in [
+        IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        Ipv6Addr::UNSPECIFIED.into(),
+    ] {
+        let list = request(SOCK_DIAG_BY_FAMILY, DUMP, family(any), states, &[0; 48]);
         channel.dump(&list, SOCK_DIAG_BY_FAMILY, |socket| {
-            // The ID follows four bytes of state, and its local address follows the two ports.
-            let id: Option<&SocketId> = socket.get(4..).and_then(<[u8]>::first_chunk);
-            let id = id.filter(|id| id[4..].starts_with(&address));
-            found.extend(id.map(|&id| Socket { family, id }));
+            found.extend(Socket::parse(socket, any.is_ipv4()).filter(&select));
         })?;
     }
     Ok(found)
+}
+
+/// Whether [`close`] can work here. It tries once to close a connection that cannot exist, because its ports are 0.
+pub fn can_close() -> bool {
+    static CAN_CLOSE: LazyLock<bool> = LazyLock::new(|| {
+        let ipv4 = family(Ipv4Addr::UNSPECIFIED.into());
+        let request = request(SOCK_DESTROY, ACK, ipv4, 0, &[0; 48]);
+        let outcome = Channel::sockets().and_then(|mut channel| channel.execute(&request));
+        !outcome.is_err_and(|error| error.kind() == io::ErrorKind::Unsupported)
+    });
+    *CAN_CLOSE
 }
 
 /// Closes those of the connections that still exist, and returns their number. Their owners get `ECONNABORTED`.
@@ -62,7 +93,7 @@ pub fn list_from(local: IpAddr) -> io::Result<Vec<Socket>> {
 pub fn close(sockets: &[Socket]) -> io::Result<usize> {
     let (mut channel, mut closed) = (Channel::sockets()?, 0);
     for socket in sockets {
-        match channel.execute(&request(SOCK_DESTROY, ACK, socket.family, &socket.id)) {
+        match channel.execute(&request(SOCK_DESTROY, ACK, socket.family, 0, &socket.id)) {
             Ok(()) => closed += 1,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),

@@ -242,6 +242,12 @@ fn report_health(node: &Node, desired: &Desired, plan: &Plan, network: Health, s
             plan.settled && !desired.stop && (network.ready || desired.network.is_none());
         report.paths = network.paths;
         report.advisories.clone_from(&plan.advisories);
+        report.advisories.extend(
+            desired
+                .network
+                .as_ref()
+                .and_then(|_| khactl_overlay::host_sockets::advisory("")),
+        );
         report.reboot_required = khactl_host::reboot::is_required();
         report.certificates_expire_at_ms = credentials::first_expiry_ms(node);
         if keys_in_use {

@@ -1,9 +1,11 @@
-//! Resets Pods' connections to an API server whose host is lost (docs/operating/client-failover.md).
+//! Resets the connections through the `kubernetes` Service to a lost host (docs/operating/client-failover.md).
 //!
 //! khanode deletes the connection's conntrack entry, and sends the Pod a bare ACK from the Service address. kube-proxy's rules
 //! translate the Pod's answer anew, and a live host's kernel resets it. If they choose the lost host again, the next round repeats this.
+//! No frame reaches the node's own sockets, so khanode closes those.
 
 mod conntrack;
+pub mod host_sockets;
 mod liveness;
 mod lost_nodes;
 
@@ -107,20 +109,26 @@ async fn reset(
     // The lost servers whose outage already has its event.
     let mut reported: BTreeSet<SocketAddr> = BTreeSet::new();
     let mut clients: BTreeMap<SocketAddr, Duration> = BTreeMap::new();
-    let mut sequence = 0_u32;
+    let (mut sequence, mut lost, mut active_at) = (0_u32, BTreeSet::new(), Duration::ZERO);
     loop {
-        let lost = lost_servers.borrow_and_update().clone();
+        let before = std::mem::replace(&mut lost, lost_servers.borrow_and_update().clone());
+        if !lost.is_subset(&before) {
+            active_at = boottime();
+        }
         clients.retain(|_, deleted| boottime().saturating_sub(*deleted) < PROBE_FOR);
         reported.retain(|server| lost.contains(server));
         if !lost.is_empty() {
-            let ranges = config.ranges.clone();
+            let (ranges, lost) = (config.ranges.clone(), lost.clone());
             match tools::blocking(move || forget(service, &lost, &ranges)).await {
                 Ok(found) => {
                     for (client, server) in found {
-                        clients.insert(client, boottime());
+                        active_at = boottime();
+                        if is_pod(&config.ranges, client) {
+                            clients.insert(client, active_at);
+                        }
                         if reported.insert(server) {
                             let message =
-                                format!("reset Pods' connections to the API server {server}");
+                                format!("reset the connections to the API server {server}");
                             let evidence =
                                 "its host answers no probe, while another one does".to_owned();
                             let _full = events.try_send(
@@ -134,32 +142,43 @@ async fn reset(
                 }
             }
         }
-        let pause = if clients.is_empty() {
-            IDLE_ROUND
-        } else {
+        if !clients.is_empty() {
             // A client ignores a probe that happens to fall into its receive window.
             sequence = sequence.wrapping_add(1 << 30);
             let targets: Vec<SocketAddr> = clients.keys().copied().collect();
             if let Err(error) = tools::blocking(move || probe(service, &targets, sequence)).await {
                 tracing::warn!(%error, "cannot reset Pods' connections to a lost API server");
             }
+        }
+        // New connections can go to the lost host until kube-proxy has learned of the loss.
+        let pause = if boottime() < active_at + PROBE_FOR {
             ROUND
+        } else {
+            IDLE_ROUND
         };
         let _unchanged = timeout(pause, lost_servers.changed()).await;
     }
 }
 
-/// Deletes the entries of connections from `ranges` to `service` that lead to a lost server, and returns their clients and servers.
+fn is_pod(ranges: &[AddressPrefix], client: SocketAddr) -> bool {
+    ranges.iter().any(|range| range.contains(client.ip()))
+}
+
+/// Of the connections to `service` that lead to a lost server, closes this host's own, and deletes their entries and those of its Pods.
+/// Returns their clients and servers.
 fn forget(
     service: SocketAddr,
     lost: &BTreeSet<SocketAddr>,
     ranges: &[AddressPrefix],
 ) -> io::Result<Vec<(SocketAddr, SocketAddr)>> {
-    let found = conntrack::list(service.ip(), |entry| {
-        entry.destination == service
-            && lost.contains(&entry.server)
-            && ranges.iter().any(|range| range.contains(entry.client.ip()))
+    let mut found = conntrack::list(service.ip(), |entry| {
+        entry.destination == service && lost.contains(&entry.server)
     })?;
+    let closed = host_sockets::close_entries(&found).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot close this host's connections to a lost API server");
+        BTreeSet::new()
+    });
+    found.retain(|entry| is_pod(ranges, entry.client) || closed.contains(&entry.client));
     conntrack::delete(&found)?;
     Ok(found
         .iter()

@@ -111,8 +111,8 @@ pub async fn knock(host: IpAddr, ports: &[u16], slowdown: u32) -> Outcome {
     result
 }
 
-/// The timeout begins with the attempt, so that a stall of this process cannot use it up.
-pub(crate) async fn attempt(server: SocketAddr, delay_ms: u64, slowdown: u32) -> Outcome {
+/// Tries one port once, after a delay of less than 700 ms. The timeout begins with the attempt, so that a stall of this process cannot use it up.
+pub async fn attempt(server: SocketAddr, delay_ms: u64, slowdown: u32) -> Outcome {
     sleep(Duration::from_millis(delay_ms) * slowdown).await;
     let limit = Duration::from_millis(CONNECT_TIMEOUT_MS - delay_ms) * slowdown;
     let result = timeout(limit, connect(server)).await;

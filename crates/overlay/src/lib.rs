@@ -32,6 +32,7 @@ use khactl_sys::capture::Instruction;
 use tokio::sync::{Mutex, mpsc, watch};
 
 pub use cleanup::remove;
+pub use connections::host_sockets;
 pub use preflight::preflight;
 pub use sysctls::enable_forwarding;
 

@@ -424,7 +424,9 @@ fn a_connection_to_a_lost_api_server_is_reset_once_the_service_has_dropped_it() 
         wanted.config.api_servers = servers.to_vec();
         let agent = Agent::start(&node, wanted);
         let pod = agent.pod(&node, 1);
-        node.sh("nft 'add table inet proxy; add chain inet proxy services { type nat hook prerouting priority -100; }; \
+        node.sh("nft 'add table inet proxy; add chain inet proxy services; \
+                 add chain inet proxy pods { type nat hook prerouting priority -100; }; add rule inet proxy pods jump services; \
+                 add chain inet proxy host { type nat hook output priority -100; }; add rule inet proxy host jump services; \
                  add chain inet proxy forward { type filter hook forward priority 0; }; add rule inet proxy forward ct state invalid drop'");
         let route_to = |target: SocketAddr| {
             node.sh(&format!(
@@ -433,9 +435,13 @@ fn a_connection_to_a_lost_api_server_is_reset_once_the_service_has_dropped_it() 
             ));
         };
         route_to(servers[1]);
-        let kept = pod.connect(cluster_ip);
+        node.sh(&format!(
+            "ip route replace {service} via {}",
+            servers[1].ip()
+        ));
+        let (kept, own_kept) = (pod.connect(cluster_ip), node.connect(cluster_ip));
         route_to(servers[0]);
-        let orphan = pod.connect(cluster_ip);
+        let (orphan, own_orphan) = (pod.connect(cluster_ip), node.connect(cluster_ip));
 
         // This clears the counter.
         route_to(servers[0]);
@@ -452,7 +458,14 @@ fn a_connection_to_a_lost_api_server_is_reset_once_the_service_has_dropped_it() 
                 .unwrap()
                 .is_some_and(|error| error.kind() == ErrorKind::ConnectionReset)
         });
-        assert!(kept.take_error().unwrap().is_none());
+        until("the node's own connection is closed", || {
+            own_orphan.take_error().unwrap().is_some()
+        });
+        assert!(
+            [kept, own_kept]
+                .iter()
+                .all(|it| it.take_error().unwrap().is_none())
+        );
         agent.stop();
     }
 }

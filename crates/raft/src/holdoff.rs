@@ -1,6 +1,6 @@
 //! The election hold-off after startup.
 //!
-//! A voter promises its leader not to help elect another one for the length of a lease.
+//! A voter promises its leader not to help elect another one for the length of a lease, except in a transfer or an early election.
 //! openraft keeps that promise in memory only, so a restarted voter has forgotten it: for one
 //! full lease after every start it neither grants a vote or pre-vote nor campaigns, nor takes
 //! leadership over.

@@ -10,6 +10,7 @@ mod acknowledged;
 mod codec;
 mod config;
 mod convert;
+mod early_election;
 mod error;
 mod headroom;
 mod heartbeats;

@@ -160,6 +160,7 @@ impl Raft {
                         participation,
                         headroom,
                         machine,
+                        heard_at: std::sync::Mutex::default(),
                     }),
                     status,
                     acknowledged,

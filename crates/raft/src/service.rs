@@ -4,7 +4,8 @@
 //! Authorization is left to the caller, which has the client certificates.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use khactl_errors::chain;
@@ -35,6 +36,23 @@ pub(crate) struct Member {
     pub(crate) participation: tokio::sync::watch::Sender<Participation>,
     pub(crate) headroom: Headroom,
     pub(crate) machine: Arc<dyn DynReplica>,
+    /// When the last append arrived, on CLOCK_BOOTTIME.
+    pub(crate) heard_at: Mutex<Option<Duration>>,
+}
+
+impl Member {
+    pub(crate) fn check_may_vote(&self) -> Result<(), Status> {
+        if *self.participation.borrow() != Participation::Voting {
+            return Err(Status::unavailable("this agent is rebuilding its store"));
+        }
+        match self.holdoff.remaining(khactl_sys::clock::boottime()) {
+            None => Ok(()),
+            Some(left) => Err(Status::unavailable(format!(
+                "this agent has just started and does not take part in elections for another {} ms",
+                left.as_millis()
+            ))),
+        }
+    }
 }
 
 /// Serves Raft requests from other agents. Created by [`crate::Raft::service`].
@@ -90,22 +108,9 @@ impl Service {
         }
     }
 
-    fn check_may_vote(&self) -> Result<(), Status> {
-        if *self.member.participation.borrow() != Participation::Voting {
-            return Err(Status::unavailable("this agent is rebuilding its store"));
-        }
-        match self.member.holdoff.remaining(khactl_sys::clock::boottime()) {
-            None => Ok(()),
-            Some(left) => Err(Status::unavailable(format!(
-                "this agent has just started and does not take part in elections for another {} ms",
-                left.as_millis()
-            ))),
-        }
-    }
-
     fn vote_request(&self, request: v1::RaftVoteRequest) -> Result<VoteRequest<Types>, Status> {
         self.admit(request.route)?;
-        self.check_may_vote()?;
+        self.member.check_may_vote()?;
         let vote = request
             .vote
             .ok_or_else(|| refuse(&CodecError::Missing("vote")))?;
@@ -259,6 +264,11 @@ impl Served for Service {
                 "only a leader appends, and its vote is committed",
             ));
         }
+        *self
+            .member
+            .heard_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(khactl_sys::clock::boottime());
         let prev_log_id = request.prev_log_id.map(convert::log_id_from);
         if !request.entries.is_empty() {
             self.check_headroom(request.entries.iter().map(Bytes::len).sum())?;
@@ -322,7 +332,7 @@ impl Served for Service {
         let request = request.into_inner();
         self.admit(request.route)?;
         if request.to_node == self.member.config.node_id {
-            self.check_may_vote()?;
+            self.member.check_may_vote()?;
         }
         let from = request
             .from_leader

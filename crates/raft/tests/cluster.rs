@@ -85,6 +85,24 @@ fn temporary() -> tempfile::TempDir {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_early_election_needs_no_expired_lease_and_ends_only_its_own_term() {
+    let dir = temporary();
+    let nodes = three(dir.path()).await;
+    let (old, next) = (&nodes[0].raft, &nodes[1].raft);
+    old.propose(add(1)).await.expect("committed");
+    applied(&nodes[1], old.linearizable().await.expect("it leads")).await;
+    let term = old.status().borrow().term;
+    assert!(next.leader_silence().is_some());
+    assert!(!next.campaign(term - 1).await);
+    // The old leader still sends heartbeats, so no ordinary election could succeed.
+    assert!(next.campaign(term).await);
+    let mut status = next.status();
+    let led = tokio::time::timeout(LONG, status.wait_for(|it| it.is_leader)).await;
+    assert!(led.is_ok_and(|found| found.is_ok()));
+    next.propose(add(1)).await.expect("committed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_replicate_and_outlive_their_leader() {
     let dir = temporary();
     let mut nodes = three(dir.path()).await;

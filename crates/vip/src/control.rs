@@ -200,6 +200,11 @@ impl Control {
         Ok(true)
     }
 
+    /// Serves until the API's clients pause, so that a planned handover fails few requests.
+    pub async fn await_lull(&self) {
+        self.balancer.await_lull().await;
+    }
+
     /// Hands the VIP over to `successor`, and returns true if this host held it. This host does not reacquire it for `hold_off`; with
     /// `None`, an earlier hold-off stays active.
     pub async fn hand_over(&self, successor: Option<u64>, hold_off: Option<Duration>) -> bool {

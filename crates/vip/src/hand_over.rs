@@ -11,8 +11,8 @@ use tonic::transport::Endpoint;
 
 use crate::error::VipError;
 
-/// khavip itself waits 3 s at the most until the VIP is gone.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// khavip itself waits at most 2 s for a lull, and 3 s until the VIP is gone.
+const TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Requests a handover and waits for it. Returns whether the khavip at `socket` held the VIP.
 pub fn hand_over(socket: &Path, hold_off: Duration) -> Result<bool, VipError> {
@@ -31,6 +31,7 @@ pub fn hand_over(socket: &Path, hold_off: Duration) -> Result<bool, VipError> {
             .await?;
         let mut request = Request::new(VipHandOverRequest {
             successor_id: 0,
+            planned: true,
             rest_ms: Some(u32::try_from(hold_off.as_millis()).unwrap_or(u32::MAX)),
         });
         request.set_timeout(TIMEOUT);

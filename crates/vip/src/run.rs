@@ -110,7 +110,7 @@ async fn serve(
         never = control.services.orphans.reset() => match never {},
         never = control.on_acquire.run() => match never {},
         _ = balancer_exit => Err(VipError::BalancerEnded),
-        () = shutdown_signal(&mut terminate) => {
+        () = async { shutdown_signal(&mut terminate).await; control.await_lull().await; } => {
             tracing::info!("shutting down: handing over the VIP");
             Ok(())
         }

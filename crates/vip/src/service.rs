@@ -61,6 +61,9 @@ impl v1::vip_server::Vip for Service {
         let request = request.get_ref();
         let successor = Some(request.successor_id).filter(|id| *id != 0);
         let rest = request.rest_ms.map(|ms| Duration::from_millis(ms.into()));
+        if request.planned {
+            self.control.await_lull().await;
+        }
         let held = self.control.hand_over(successor, rest).await;
         Ok(Response::new(v1::VipHandOverResponse { held }))
     }

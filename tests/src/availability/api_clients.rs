@@ -89,14 +89,20 @@ async fn write(
     }
 }
 
+/// A write that was applied twice would leave the same time in both fields.
 async fn update(http: &Http2, name: &str) -> Result<Outcome> {
-    let body =
-        json!({"metadata": {"name": name}, "data": {"at": now_us().to_string()}}).to_string();
-    let mut answer = http
-        .send(Method::PUT, &format!("{CONFIG_MAPS}/{name}"), &body)
-        .await?;
+    let at = now_us().to_string();
+    let patch = json!([
+        {"op": "copy", "from": "/data/at", "path": "/data/before"},
+        {"op": "replace", "path": "/data/at", "value": at},
+    ]);
+    let path = format!("{CONFIG_MAPS}/{name}");
+    let mut answer = http.send(Method::PATCH, &path, &patch.to_string()).await?;
     if answer.response.status() == StatusCode::NOT_FOUND {
-        answer = http.send(Method::POST, CONFIG_MAPS, &body).await?;
+        let object = json!({"metadata": {"name": name}, "data": {"at": at}});
+        answer = http
+            .send(Method::POST, CONFIG_MAPS, &object.to_string())
+            .await?;
     }
     let text = answer.line().await?;
     if answer.response.headers().contains_key("retry-after") && text.contains("is shutting down") {
@@ -130,6 +136,13 @@ async fn watch(http: Arc<Http2>, name: String, recorder: Recorder) {
                         .replace(seen)
                         .map_or(Outcome::Listed(seen), |_| Outcome::Served(seen));
                     recorder.record(now_us(), outcome);
+                    let data = &event["object"]["data"];
+                    if data["at"].is_string() && data["at"] == data["before"] {
+                        recorder.record(
+                            now_us(),
+                            Outcome::Failed("a write was applied twice".to_owned()),
+                        );
+                    }
                 } else if event["object"]["code"] == 410 {
                     version = None;
                 }

@@ -69,12 +69,17 @@ impl Http2 {
         } else {
             "identity"
         };
+        let content_type = if method == Method::PATCH {
+            "application/json-patch+json"
+        } else {
+            "application/json"
+        };
         loop {
             let (connection, is_kept) = self.connection().await?;
             let request = Request::builder()
                 .method(method.clone())
                 .uri(format!("https://{}{path}", connection.server))
-                .header("content-type", "application/json")
+                .header("content-type", content_type)
                 .header("accept-encoding", encoding)
                 .body(())?;
             let ready = connection.requests.clone().ready().await;

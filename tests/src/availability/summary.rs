@@ -166,7 +166,7 @@ pub enum Requests {
     Any,
 }
 
-/// What a test allows its clients to notice. The limits leave room for a loaded machine. A watch may never miss an event.
+/// What a test allows its clients to notice. The limits leave room for a loaded machine. A watch may never miss an event, or show a write twice.
 #[derive(Debug, Clone, Copy)]
 pub struct MayFail {
     pub requests: Requests,
@@ -315,7 +315,7 @@ impl Summary {
                     "{subject} was not served for {gap:.1?}; the limit is {limit:?}"
                 ));
             }
-            if client.writes() && may_fail.requests != Requests::Any {
+            if *client == Client::Watch || (client.writes() && may_fail.requests != Requests::Any) {
                 row.failed.iter().take(10).cloned().for_each(&mut add);
             }
             if may_fail.requests == Requests::None && row.at_moves + row.deferred > 0 {

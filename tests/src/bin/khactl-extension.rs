@@ -30,17 +30,27 @@ fn main() -> Result<()> {
     thread::scope(|scope| {
         for stream in listener.incoming().flatten() {
             let config = Arc::clone(&config);
-            // Probes close the connection without a request, so errors are expected.
+            // Every connection ends with an error, when its client closes it.
             scope.spawn(move || serve(config, stream).ok());
         }
     });
     Ok(())
 }
 
-/// Answers one request.
+/// Keeps the connection open, as real extensions do.
 fn serve(config: Arc<ServerConfig>, stream: TcpStream) -> Result<()> {
     let caller = stream.peer_addr()?.ip();
+    stream.set_nodelay(true)?;
     let mut reader = BufReader::new(StreamOwned::new(ServerConnection::new(config)?, stream));
+    loop {
+        serve_one(&mut reader, caller)?;
+    }
+}
+
+fn serve_one(
+    mut reader: &mut BufReader<StreamOwned<ServerConnection, TcpStream>>,
+    caller: IpAddr,
+) -> Result<()> {
     let head: Vec<String> = (&mut reader)
         .lines()
         .map_while(Result::ok)
@@ -62,10 +72,9 @@ fn serve(config: Arc<ServerConfig>, stream: TcpStream) -> Result<()> {
     let stream = reader.get_mut();
     write!(
         stream,
-        "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{answer}",
+        "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{answer}",
         answer.len()
     )?;
-    stream.conn.send_close_notify();
     Ok(stream.flush()?)
 }
 

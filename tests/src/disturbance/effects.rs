@@ -28,6 +28,7 @@ pub struct Effects {
     /// The roles that khactl has moved, and the new holders of the VIP.
     pub moves: Vec<String>,
     pub cut_watches: Vec<String>,
+    pub early_elections: Vec<String>,
 }
 
 impl Effects {
@@ -37,6 +38,7 @@ impl Effects {
             self.replaced_leaders,
             self.moves,
             self.cut_watches,
+            self.early_elections,
         ]
         .concat()
     }
@@ -110,7 +112,10 @@ impl Baseline {
                 event.kind, event.host, event.message, event.cause
             );
             cluster.step(&format!("    at {} ms: {text}", event.at_ms - self.at_ms));
-            if event.kind == ROLE_MOVED || (event.kind == VIP_ACQUIRED && event.host != self.holder)
+            if event.action == "elect-early" {
+                effects.early_elections.push(text);
+            } else if event.kind == ROLE_MOVED
+                || (event.kind == VIP_ACQUIRED && event.host != self.holder)
             {
                 effects.moves.push(text);
             }
@@ -127,6 +132,14 @@ impl Baseline {
 }
 
 impl Cluster {
+    /// How often a host's API server has had to fill one of its caches again, according to its log.
+    pub fn api_server_relists(&self, host: &str) -> usize {
+        let log = std::fs::read(self.host(host).log_dir().join("kube-apiserver.log"));
+        String::from_utf8_lossy(&log.unwrap_or_default())
+            .matches("Terminating all watchers from cacher")
+            .count()
+    }
+
     /// The events of all members since this time of the wall clock.
     #[track_caller]
     pub fn events_since(&self, from_ms: i64) -> Vec<Event> {

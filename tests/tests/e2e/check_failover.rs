@@ -82,7 +82,7 @@ fn the_vip_visits_every_member(cluster: &Cluster) {
             .iter()
             .find(|event| event["name"] == name)
             .expect(&name);
-        for client in ["connects", "writes", "watch"] {
+        for client in ["connects", "writes", "waiting_writes", "watch"] {
             assert!(event[client]["ok"].as_u64() >= Some(10), "{event}");
         }
     }

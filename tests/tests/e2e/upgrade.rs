@@ -288,7 +288,7 @@ fn a_new_leader_writes_only_what_old_hosts_read(mixed: &MixedCluster) {
     let before = cluster.active_spec("cp3");
     let answer = format!("{:?}", cluster.propose_newer_spec("cp1"));
     for part in [
-        "spec.vip.newField requires feature level 4",
+        "spec.vip.newField requires feature level 5",
         "cp2 (khad 0.1.0)",
         "khactl upgrade features",
     ] {
@@ -357,8 +357,8 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
     lead(cluster, "cp1", HOSTS);
     for (option, applied, level) in [
         ("--dry-run", false, 0),
-        ("--yes", true, 4),
-        ("--yes", false, 4),
+        ("--yes", true, 5),
+        ("--yes", false, 5),
     ] {
         let output = cluster.khactl("cp2", &["upgrade", "features", option]).ok();
         assert!(
@@ -497,13 +497,13 @@ fn once_calm(read: impl Fn() -> Option<ClusterStatus>) -> ClusterStatus {
     })
 }
 
-/// The codes of the advisories, except those about the end of life, missing backups and secure settings, which hold throughout.
+/// The codes of the advisories, except those about the end of life, missing backups and recommended settings, which hold throughout.
 fn codes(status: &ClusterStatus) -> Vec<&str> {
     status
         .advisories
         .iter()
         .map(|found| found.code.as_str())
-        .filter(|code| !["KHA1173", "KHA3255", "KHA3305"].contains(code))
+        .filter(|code| !["KHA1173", "KHA3255", "KHA3305", "KHA4769"].contains(code))
         .collect()
 }
 

@@ -20,8 +20,12 @@ use traffic::{Pace, Traffic};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Power loss, beside keepalived and haproxy
+    /// Power loss of the host with every role, beside keepalived and haproxy
     Loss,
+    /// The same for a host that only holds the VIP
+    HolderLoss,
+    /// The same for a host that only leads etcd
+    LeaderLoss,
     /// 500 and 5,000 connections on 3 and 5 hosts
     Growth,
     /// Needless elections of etcd's fast profile under load
@@ -32,10 +36,10 @@ enum Part {
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    #[arg(value_enum, default_values = ["loss", "growth", "elections"])]
+    #[arg(value_enum, default_values = ["loss", "holder-loss", "leader-loss", "growth", "elections"])]
     parts: Vec<Part>,
     /// Rounds of the power-loss and impaired-host tests
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Duration of the elections test
     #[arg(long, default_value_t = 10)]
@@ -50,12 +54,20 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let caption = cluster_caption(&Machine::read());
         let (name, table) = match part {
             Part::Loss => {
-                let figures = loss::measure(arguments.rounds)?;
+                let figures = loss::measure(loss::Roles::All, arguments.rounds)?;
                 if let Some(directory) = &arguments.into {
                     fs::write(directory.join("clients.svg"), figures.plot())?;
                 }
                 ("loss", figures.table())
             }
+            Part::HolderLoss => (
+                "holder-loss",
+                loss::measure(loss::Roles::Vip, arguments.rounds)?.table(),
+            ),
+            Part::LeaderLoss => (
+                "leader-loss",
+                loss::measure(loss::Roles::Etcd, arguments.rounds)?.table(),
+            ),
             Part::Impaired => ("impaired", impaired::measure(arguments.rounds)?),
             Part::Growth => ("growth", growth::measure()?),
             Part::Elections => ("elections", elections(arguments.minutes)),

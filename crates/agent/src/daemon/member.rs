@@ -343,7 +343,8 @@ fn start_loops(agent: &Arc<Agent>, member: &Arc<Member>, live: Arc<LiveCertifica
     own_files::spawn(agent, member);
     own_steps::spawn(agent, member);
     vip_route::spawn(agent, member);
-    crate::reconcile::vip_sockets::spawn(agent, member);
+    crate::reconcile::dead_sockets::spawn(agent, member);
+    crate::reconcile::lost_leader::spawn(agent, member);
     health::spawn(agent, member);
     placement_loop::spawn(agent, member);
     crate::operation::reboot::spawn(agent, member);

@@ -233,7 +233,7 @@ pub(crate) mod tests {
             .map(Duration::from_secs)
             .unwrap();
         let graces: Duration = STOP_ORDER.iter().map(|(_, grace)| *grace).sum();
-        // `khavip hand-over` takes 5 s at the most.
-        assert!(graces + DRAIN_TIMEOUT + Duration::from_secs(5) < limit);
+        // `khavip hand-over` takes 7 s at the most.
+        assert!(graces + DRAIN_TIMEOUT + Duration::from_secs(7) < limit);
     }
 }

@@ -1,7 +1,7 @@
 //! Asks this host's etcd member for its status, and defragments it when it is this host's turn.
 
 use khactl_host::HostError;
-use khactl_host::etcd::{EtcdClient, EtcdFailure};
+use khactl_host::etcd::{EtcdClient, EtcdFailure, EtcdStatus};
 use khactl_host::metrics;
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{CORRUPT, Defragmented, EtcdAlarm, EtcdHealth};
@@ -40,7 +40,6 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
             () = Poller::default().run(&agent, &member) => {}
             () = defragment_loop(&agent, &member) => {}
             () = super::comparison_loop::run(&member) => {}
-            () = Box::pin(super::lost_writes::run(&agent, &member)) => {}
         }
     });
 }
@@ -61,8 +60,7 @@ struct Poller {
     pid: Option<u32>,
     client: Option<EtcdClient>,
     spec: CurrentSpec,
-    /// The member ID of the leader in the last status.
-    leader: Option<u64>,
+    status: Option<EtcdStatus>,
     read_at_ms: u64,
     stalled_since_ms: Option<u64>,
     corrupt_since_ms: Option<u64>,
@@ -89,7 +87,7 @@ impl Poller {
             let stalled = self.stalled_since_ms;
             let stalled = stalled.is_some_and(|since| time::boot_ms() - since >= STALLED_MS);
             member.views.etcd.send_modify(|view| {
-                view.leader = health.as_ref().and(self.leader);
+                view.status = health.as_ref().and(self.status.take());
                 view.health = health;
                 view.answered_ms = time::boot_ms();
                 view.stalled = pid.filter(|_| stalled);
@@ -139,7 +137,7 @@ impl Poller {
         }
         let status = client.status().await.ok()?;
         self.client = Some(client);
-        self.leader = Some(status.leader).filter(|id| *id != 0);
+        self.status = Some(status.clone());
         let (_, spec) = self
             .spec
             .on_host(&member.cluster.state(), member.cluster.record.host_id)?;

@@ -4,30 +4,33 @@
 //! A component that is being replaced may take 15 s to stop. Meanwhile the loop keeps reporting to the leader and restarts any other
 //! component that exits. All other changes wait.
 
+mod report;
+
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use khactl_errors::{chain, codes};
+use khactl_errors::chain;
 use khactl_model::component::ComponentName;
-use khactl_model::facts::{ComponentReport, ComponentState, Facts, HostReport};
+use khactl_model::facts::{ComponentState, HostReport};
 use khactl_model::state::Host;
 use khactl_model::status::Problem;
 use khactl_pki::CertKind;
 use khactl_plan::effect::Effect;
 use khactl_plan::health::Traffic;
-use khactl_plan::{Cx, HostPlan, Paths, crash_of, exits_of, plan_host};
+use khactl_plan::{Cx, Paths, plan_host};
 use khactl_proto::v1;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use self::report::{full_disk, kept_store, report};
 use crate::backup::etcd_data;
 use crate::bundle;
 use crate::reconcile::executor::EffectExecutor;
 use crate::reconcile::observe::{Observer, ObserverInputs};
 use crate::reconcile::prober::Prober;
-use crate::reconcile::{takeover, vip_loop};
+use crate::reconcile::vip_loop;
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
@@ -279,6 +282,9 @@ impl HostLoop {
         report
             .advisories
             .extend(self.member.monitoring.undelivered.borrow().clone());
+        report
+            .advisories
+            .extend(khactl_overlay::host_sockets::advisory(&host.name));
         report.keys_revision = if follows_keys { state.keys.revision } else { 0 };
         report
             .next_bundle
@@ -497,85 +503,6 @@ async fn execute(executor: &EffectExecutor, effects: Vec<Effect>) -> Vec<Problem
         }
     }
     failures
-}
-
-fn report(
-    host_id: u64,
-    arguments: u64,
-    facts: &Facts,
-    plan: &HostPlan,
-    failures: &[Problem],
-) -> HostReport {
-    let components = plan
-        .components
-        .iter()
-        .filter_map(|(name, status)| {
-            let component = ComponentName::parse(name)?;
-            let process = facts.processes.get(&component);
-            Some(ComponentReport {
-                name: component,
-                state: status.state(),
-                detail: status.why().to_owned(),
-                pid: process.filter(|p| p.running).map(|p| p.pid),
-                quick_exits: process.map_or(0, |p| p.quick_exits),
-                ran_ms: process
-                    .filter(|p| p.running)
-                    .map_or(0, |p| time::boot_ms().saturating_sub(p.started_at_ms)),
-                crash: crash_of(facts, component),
-                unexpected_exits: exits_of(facts, component),
-            })
-        })
-        .collect();
-    let certificates: BTreeMap<_, _> = facts
-        .leaves
-        .iter()
-        .map(|(name, cert)| (name.clone(), cert.not_after_s))
-        .collect();
-    HostReport {
-        host_id,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        machine: takeover::machine(),
-        components,
-        vip: facts.vip.clone(),
-        problems: plan.problems.iter().chain(failures).cloned().collect(),
-        certificates,
-        arguments,
-        outdated: plan.outdated.clone(),
-        unready: facts
-            .probes
-            .get(&ComponentName::KubeApiserver)
-            .is_some_and(|probe| probe.failing),
-        etcd_generation: facts.etcd_generation,
-        etcd_startup_hash: khactl_plan::startup_hash(facts),
-        feature_level: khactl_plan::spec::features::SUPPORTED_LEVEL,
-        boot_id: khactl_sys::boot::id().unwrap_or_default(),
-        reboot_required: khactl_host::reboot::is_required(),
-        can_reboot: khactl_host::reboot::is_possible(),
-        ..HostReport::default()
-    }
-}
-
-fn kept_store(host: &str, path: &std::path::Path) -> Problem {
-    Problem {
-        code: codes::REPLACED_DATA.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text: format!(
-            "{} contains a Raft store that a repair quarantined",
-            path.display()
-        ),
-        advice: "delete it once you no longer need it to find the cause".to_owned(),
-    }
-}
-
-fn full_disk(host: &str) -> Problem {
-    Problem {
-        code: codes::RAFT_DISK_FULL.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text: "the disk with the Raft store is full: this host cannot accept cluster changes".to_owned(),
-        advice: "free disk space in khad's data directory (dataDir in khad.yaml, /var/lib/khactl by default)".to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -92,7 +92,8 @@ impl PlacementLoop {
         };
         // Record the attempt even if it fails, so that it is not retried immediately.
         self.fitness.moves(time::boot_ms());
-        match transfer::hand_over(&self.member.cluster, holder, wanted.to).await {
+        let planned = wanted.action != Action::MoveVip;
+        match transfer::hand_over(&self.member.cluster, holder, wanted.to, planned).await {
             Ok(true) => {
                 self.fitness.moved(wanted.to);
                 let message = format!("{} gave up the VIP", holder.name);

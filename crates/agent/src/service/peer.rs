@@ -497,9 +497,13 @@ impl Peer for PeerService {
         request: Request<v1::HandOverVipRequest>,
     ) -> Result<Response<v1::HandOverVipResponse>, Status> {
         let caller = self.caller(&request)?;
-        let successor_id = request.into_inner().successor_id;
+        let v1::HandOverVipRequest {
+            successor_id,
+            planned,
+        } = request.into_inner();
         tracing::info!(caller, successor_id, "a VIP transfer was requested");
-        let held = transfer::own_hand_over(&self.member.cluster.config, successor_id).await?;
+        let held =
+            transfer::own_hand_over(&self.member.cluster.config, successor_id, planned).await?;
         Ok(Response::new(v1::HandOverVipResponse { held }))
     }
 
@@ -552,6 +556,30 @@ impl Peer for PeerService {
         let stepped = step_down::etcd(&self.agent, &self.member, successor).await;
         stepped.map_err(Status::failed_precondition)?;
         Ok(Response::new(v1::StepDownEtcdResponse {}))
+    }
+
+    async fn consent_to_election(
+        &self,
+        request: Request<v1::ConsentRequest>,
+    ) -> Result<Response<v1::ConsentResponse>, Status> {
+        let caller = self.caller(&request)?;
+        let state = self.member.cluster.state();
+        // The agents have one attempt per term, so it must not go to a candidate that would lose.
+        let last_log = self.member.cluster.raft.status().borrow().last_log;
+        let can_win = request.get_ref().is_etcd || request.get_ref().last_log >= last_log;
+        let candidate = state.hosts.get(&caller).filter(|_| can_win);
+        let consents =
+            candidate.is_some_and(|it| self.member.incidents.consent(request.get_ref(), it.id));
+        Ok(Response::new(v1::ConsentResponse { consents }))
+    }
+
+    async fn withdraw_pods(
+        &self,
+        request: Request<v1::WithdrawPodsRequest>,
+    ) -> Result<Response<v1::WithdrawPodsResponse>, Status> {
+        self.caller(&request)?;
+        self.member.incidents.note_withdrawn(request.get_ref());
+        Ok(Response::new(v1::WithdrawPodsResponse {}))
     }
 
     async fn transfer_leader(

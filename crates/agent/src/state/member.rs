@@ -12,6 +12,7 @@ use crate::state::cluster::Cluster;
 use crate::state::fences::Fences;
 use crate::state::health::HealthView;
 use crate::state::identities::Identities;
+use crate::state::incidents::Incidents;
 use crate::state::monitoring::Monitoring;
 use crate::state::removal::MembershipStatus;
 use crate::state::unready::Unready;
@@ -44,6 +45,7 @@ pub struct Member {
     /// Events, alerts and problems.
     pub monitoring: Monitoring,
     pub automation: Automation,
+    pub incidents: Incidents,
     /// What this host has observed of the nodes while it leads.
     pub nodes: tokio::sync::watch::Sender<khactl_model::nodes::NodeFacts>,
 }
@@ -54,6 +56,7 @@ impl Member {
             monitoring: Monitoring::load(&cluster.config),
             automation: Automation::load(&cluster.config),
             cluster: Arc::new(cluster),
+            incidents: Incidents::default(),
             views: Views::default(),
             wakeups: Wakeups::default(),
             fences: Fences::default(),

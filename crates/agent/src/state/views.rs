@@ -95,8 +95,8 @@ pub struct VipView {
 pub struct EtcdView {
     /// The member's status; `None`: it does not answer.
     pub health: Option<EtcdHealth>,
-    /// The member ID of the leader that it names.
-    pub leader: Option<u64>,
+    /// The answer from which `health` was read.
+    pub status: Option<khactl_host::etcd::EtcdStatus>,
     /// When `health` was read, in milliseconds of CLOCK_BOOTTIME.
     pub answered_ms: u64,
     /// The process that has not answered reads from its own database for ten minutes.
@@ -105,6 +105,13 @@ pub struct EtcdView {
     pub defragmented: Option<Defragmented>,
     /// The last comparison of all members' hashes, while it is needed or shows a difference.
     pub comparison: Option<Comparison>,
+}
+
+impl EtcdView {
+    /// The member ID of the leader that the member names.
+    pub fn leader(&self) -> Option<u64> {
+        Some(self.status.as_ref()?.leader).filter(|id| *id != 0)
+    }
 }
 
 /// The state of the agent's own certificate.

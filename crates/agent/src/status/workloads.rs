@@ -202,6 +202,9 @@ pub(super) fn complete(status: &mut ClusterStatus, member: &Member, spec: &Clust
     status.advisories.extend(unprotected);
     let request_limit = khactl_plan::nodes::lost::advisory(spec, &state);
     status.advisories.extend(request_limit);
+    status
+        .advisories
+        .extend(khactl_plan::failover::spreading::advisory(spec, &state));
     let stays_off = khactl_plan::nodes::fencing::advisory(spec);
     status.advisories.extend(stays_off);
     // Below level 1 the field cannot be set, which another advisory covers.

@@ -22,8 +22,8 @@ use crate::time;
 /// khavip responds from memory, so a slower one counts as unavailable.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// khavip waits up to 3 s for the VIP to be released.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(4);
+/// khavip waits up to 2 s for a lull, and 3 s for the VIP to be released.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A client of khavip's Unix socket.
 #[derive(Debug)]
@@ -209,10 +209,15 @@ impl VipClient {
     ///
     /// # Errors
     /// khavip does not respond.
-    pub(crate) async fn hand_over(&self, successor: Option<u64>) -> Result<bool, VipClientError> {
+    pub(crate) async fn hand_over(
+        &self,
+        successor_id: u64,
+        planned: bool,
+    ) -> Result<bool, VipClientError> {
         let request = v1::VipHandOverRequest {
-            successor_id: successor.unwrap_or(0),
-            ..Default::default()
+            successor_id,
+            planned,
+            rest_ms: None,
         };
         Client::new(self.channel.clone())
             .hand_over(time::within(HAND_OVER_TIMEOUT, request))

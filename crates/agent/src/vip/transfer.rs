@@ -94,7 +94,7 @@ pub(crate) async fn vip(
                 unfit
             }
         })?;
-        if hand_over(cluster, &holder, target.id).await? {
+        if hand_over(cluster, &holder, target.id, true).await? {
             released_by.get_or_insert(holder.name);
         }
         (holder, views) = await_holder(cluster, &state, VIP_TIMEOUT)
@@ -243,7 +243,7 @@ async fn view(cluster: &Cluster, host: &Host) -> Option<VipFact> {
     serde_json::from_str(&answer.into_inner().json).ok()
 }
 
-/// Has the holder's khavip hand the VIP over to that host; false if it does not hold it any more.
+/// Has the holder's khavip hand the VIP over to that host; false if it does not hold it any more. A `planned` move waits for a lull.
 ///
 /// # Errors
 /// The holder's agent, or its khavip, does not answer.
@@ -251,15 +251,19 @@ pub(crate) async fn hand_over(
     cluster: &Cluster,
     holder: &Host,
     successor_id: u64,
+    planned: bool,
 ) -> Result<bool, AgentError> {
     if holder.id == cluster.record.host_id {
-        return own_hand_over(&cluster.config, successor_id).await;
+        return own_hand_over(&cluster.config, successor_id, planned).await;
     }
     cluster
         .peer(holder.agent_address())
         .hand_over_vip(time::within(
             VIP_TIMEOUT,
-            v1::HandOverVipRequest { successor_id },
+            v1::HandOverVipRequest {
+                successor_id,
+                planned,
+            },
         ))
         .await
         .map(|answer| answer.into_inner().held)
@@ -270,9 +274,13 @@ pub(crate) async fn hand_over(
 ///
 /// # Errors
 /// khavip does not respond.
-pub(crate) async fn own_hand_over(config: &Config, successor_id: u64) -> Result<bool, AgentError> {
+pub(crate) async fn own_hand_over(
+    config: &Config,
+    successor_id: u64,
+    planned: bool,
+) -> Result<bool, AgentError> {
     VipClient::new(&config.vip_socket())
-        .hand_over(Some(successor_id).filter(|id| *id != 0))
+        .hand_over(successor_id, planned)
         .await
         .map_err(|error| {
             AgentError::new(

@@ -26,23 +26,73 @@ pub fn open_sockets(process: &Path) -> Vec<(u64, RawFd)> {
         .collect()
 }
 
-/// A duplicate of each socket of a process, one at a time. There is none if the kernel denies access to the process.
-fn duplicates(pid: u32, process: &OwnedFd) -> impl Iterator<Item = TcpStream> {
-    open_sockets(&Path::new("/proc").join(pid.to_string()))
-        .into_iter()
-        .filter_map(move |(_, number)| pidfd_getfd(process, number, PidfdGetfdFlags::empty()).ok())
-        .map(TcpStream::from)
+/// `None` if the descriptor is closed, or if the kernel denies access to the process.
+fn duplicate(process: &OwnedFd, number: RawFd) -> Option<TcpStream> {
+    let socket = pidfd_getfd(process, number, PidfdGetfdFlags::empty());
+    socket.ok().map(TcpStream::from)
+}
+
+fn descriptors(pid: u32) -> impl Iterator<Item = RawFd> {
+    let sockets = open_sockets(&Path::new("/proc").join(pid.to_string()));
+    sockets.into_iter().map(|(_, number)| number)
+}
+
+/// A duplicate of the socket, if it is connected to that address.
+fn connection(process: &OwnedFd, number: RawFd, peer: IpAddr) -> Option<(TcpStream, Idle)> {
+    let is_peer = |found: SocketAddr| found.ip().to_canonical() == peer;
+    let socket = duplicate(process, number).filter(|it| it.peer_addr().is_ok_and(is_peer))?;
+    tcp::idle(&socket).ok().map(|idle| (socket, idle))
+}
+
+/// The connections of a process to one address. It keeps only their descriptor numbers, so the process can still close them.
+#[derive(Debug)]
+pub struct PeerSockets {
+    process: OwnedFd,
+    peer: IpAddr,
+    /// The one that last received data comes first.
+    numbers: Vec<RawFd>,
+}
+
+impl PeerSockets {
+    /// Examines every socket of the process, given its PID and its pidfd.
+    pub async fn find(pid: u32, process: OwnedFd, peer: IpAddr) -> Self {
+        offload(move || {
+            let silence =
+                |number| Some((connection(&process, number, peer)?.1.received_ms, number));
+            let mut found: Vec<_> = descriptors(pid).filter_map(silence).collect();
+            found.sort_unstable();
+            let numbers = found.into_iter().map(|(_, number)| number).collect();
+            Self {
+                process,
+                peer,
+                numbers,
+            }
+        })
+        .await
+    }
+
+    /// For how long none of them has received data; `None` if all are closed. It stops at the first one below `recent_ms`.
+    pub fn silent_ms(&self, recent_ms: u64) -> Option<u64> {
+        let mut least = None::<u64>;
+        for number in &self.numbers {
+            if let Some((_, idle)) = connection(&self.process, *number, self.peer) {
+                let silent_ms = u64::from(idle.received_ms);
+                least = Some(least.map_or(silent_ms, |least| least.min(silent_ms)));
+                if silent_ms < recent_ms {
+                    break;
+                }
+            }
+        }
+        least
+    }
 }
 
 /// Duplicates of the TCP connections of a process to one address, given its PID and its pidfd. A connection stays open for as long as its
 /// duplicate does, so drop them soon.
 pub async fn peer_connections(pid: u32, process: OwnedFd, peer: IpAddr) -> Vec<(TcpStream, Idle)> {
     offload(move || {
-        let is_peer = |found: SocketAddr| found.ip().to_canonical() == peer;
-        duplicates(pid, &process)
-            .filter(|socket| socket.peer_addr().is_ok_and(is_peer))
-            .filter_map(|socket| tcp::idle(&socket).ok().map(|idle| (socket, idle)))
-            .collect()
+        let found = descriptors(pid).filter_map(|number| connection(&process, number, peer));
+        found.collect()
     })
     .await
 }
@@ -52,7 +102,8 @@ pub(super) fn disconnect_clients(process: &PidFd, port: u16) -> usize {
     let Ok(pidfd) = process.descriptor() else {
         return 0;
     };
-    duplicates(process.pid(), &pidfd)
+    descriptors(process.pid())
+        .filter_map(|number| duplicate(&pidfd, number))
         .filter(|socket| socket.local_addr().is_ok_and(|own| own.port() == port))
         .filter(|socket| socket.peer_addr().is_ok() && socket.shutdown(Shutdown::Both).is_ok())
         .count()

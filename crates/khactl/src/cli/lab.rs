@@ -240,6 +240,9 @@ pub struct LabWriteArgs {
     /// Milliseconds between two writes
     #[arg(long, value_name = "MS", default_value_t = 20)]
     pub every_ms: u64,
+    /// Wait for each answer, as Kubernetes clients do, instead of reconnecting after one second
+    #[arg(long)]
+    pub wait: bool,
 }
 
 /// `khactl lab verify`

@@ -22,6 +22,11 @@ const CONTEXT: &str = "generate the spec";
 /// Recorded for plain binaries without `--etcd`. A newer version would enable flags and upgrades that they may not support.
 const UNDECLARED_ETCD: &str = "3.5.30";
 const KUBEADM_COREDNS: &str = "\n    coredns: {}\n";
+const GOAWAY: &str =
+    "    # Makes kept connections spread over the API servers again after one has restarted.
+    apiServer:
+      extraArgs: {goaway-chance: \"0.001\"}
+";
 
 /// A generated spec and the bundles that it names.
 pub(super) struct NewSpec {
@@ -43,6 +48,14 @@ impl NewSpec {
             .is_none_or(|addon| addon.min_version.is_none())
         {
             self.yaml = self.yaml.replace(&current_coredns(), KUBEADM_COREDNS);
+        }
+        if !active
+            .control_plane
+            .api_server
+            .extra_args
+            .contains_key("goaway-chance")
+        {
+            self.yaml = self.yaml.replace(GOAWAY, "");
         }
         let Some(section) = &active.nodes else { return };
         let arguments = &active.control_plane.controller_manager.extra_args;
@@ -348,7 +361,7 @@ spec:
     #   khactl bundle import bundle.tar.gz
     # Joining hosts fetch them to the same path.
     bundle: {bundle}
-{request_limit}{nodes}  # Cluster DNS and Service routing. Remove kubeProxy if your network plug-in replaces it.
+{GOAWAY}{request_limit}{nodes}  # Cluster DNS and Service routing. Remove kubeProxy if your network plug-in replaces it.
   addons:
     coredns: {{}}
     kubeProxy: {{}}
@@ -420,10 +433,11 @@ mod tests {
             no_local_storage: false,
             network_policy: false,
         };
-        let active = rendered("prod", store.path().join("v1.34.3").to_str().unwrap());
+        let active =
+            rendered("prod", store.path().join("v1.34.3").to_str().unwrap()).replace(GOAWAY, "");
         let vips = [Vip::Prefixed("10.77.0.100/24".parse().unwrap())];
         let mut rerun = generate(&vips, &of_rerun(&args, &active).unwrap(), None).unwrap();
-        assert!(rerun.yaml.contains(DEFAULT_COREDNS));
+        assert!(rerun.yaml.contains(DEFAULT_COREDNS) && rerun.yaml.contains("goaway-chance"));
         rerun.keep_defaults_of(&active);
         let normal = |yaml: &str| ClusterSpec::parse(yaml).unwrap().to_yaml();
         assert_eq!(normal(&rerun.yaml), normal(&active));

@@ -9,12 +9,18 @@ use serde::Serialize;
 
 use crate::output::table;
 
+/// client-go has no timeout of its own, and closes a connection that has been silent for this long.
+pub(super) const PATIENCE: std::time::Duration = std::time::Duration::from_secs(45);
+
 /// What clients observed during one event.
 #[derive(Debug, Serialize)]
 pub(super) struct Event {
     pub(super) name: String,
     pub(super) connects: Tally,
+    /// The writes of a client that reconnects after a short timeout. They show when writes are possible again.
     pub(super) writes: Tally,
+    /// The writes of a client that waits for each answer, as controllers, kubelets and Helm do.
+    pub(super) waiting_writes: Tally,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reads: Option<Tally>,
     /// The changes that a watch delivered, and how often it broke or could not be opened.
@@ -49,11 +55,19 @@ pub(super) fn render(events: &[Event]) -> String {
         let mut row = vec![event.name.clone()];
         row.extend(both(&event.connects));
         row.extend(both(&event.writes));
+        row.push(ms(event.waiting_writes.gap_us));
         row.extend(event.reads.iter().map(counts));
         row.extend(event.watch.iter().chain(&event.web).flat_map(both));
         row
     });
-    let mut header = vec!["EVENT", "VIP OUTAGE", "CONNECTS", "WRITE OUTAGE", "WRITES"];
+    let mut header = vec![
+        "EVENT",
+        "VIP OUTAGE",
+        "CONNECTS",
+        "WRITE OUTAGE",
+        "WRITES",
+        "WAITING WRITER",
+    ];
     if events.iter().any(|event| event.reads.is_some()) {
         header.push("READS");
     }
@@ -64,7 +78,7 @@ pub(super) fn render(events: &[Event]) -> String {
         header.extend(["WEB OUTAGE", "REQUESTS"]);
     }
     format!(
-        "{}\n\noutage: the longest time between two successes; counts: succeeded / failed",
+        "{}\n\noutage: the longest time between two successes; counts: succeeded / failed\nwaiting writer: the outage of a client that waits for each answer, as Kubernetes clients do",
         table(&header, rows)
     )
 }

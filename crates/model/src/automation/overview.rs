@@ -99,6 +99,7 @@ impl Switch {
             Self::Repair => "repair.automatic",
             Self::Fencing => "nodes.fencing, failover.lostNodes",
             Self::Failback => "vip.failback",
+            Self::EarlyElection => "failover.earlyElection",
         }
     }
 }

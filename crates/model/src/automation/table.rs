@@ -58,6 +58,8 @@ actions! {
         "Moves the agents' leadership off a full disk, which would block the operators' commands.";
     VacateHost "vacate-host" Move Continues None, Limit::Every(2), Some(event::ROLE_MOVED),
         "Moves the VIP off a host that an operator maintains, reboots or removes, and the leaderships off one in maintenance.";
+    ElectEarly "elect-early" Move Continues EarlyElection, Limit::Doubling(2, 64), Some(event::AUTOMATION),
+        "Starts an election in etcd or among the agents as soon as a majority finds the leader's host lost.";
     ClearLease "clear-lease" Move Continues None, Limit::Own("once per holder"), Some(event::AUTOMATION),
         "Clears the Lease of a controller manager or scheduler that can no longer act.";
     PauseEtcd "pause-etcd" Interrupt Stops ImpairedHosts, Limit::Doubling(2, 64), Some(event::AUTOMATION),
@@ -89,7 +91,9 @@ actions! {
     CloseVipConnections "close-vip-connections" Interrupt Continues None, Limit::None, Some(event::AUTOMATION),
         "Closes a former holder's own connections from the VIP, once another host holds it.";
     ResetPodApiConnections "reset-pod-api-connections" Interrupt Continues None, Limit::None, Some(event::AUTOMATION),
-        "Resets the Pods' connections to the API server of a lost host.";
+        "Resets the connections through the `kubernetes` Service to a lost host, those of Pods and those of the node itself.";
+    CloseWithdrawnConnections "close-withdrawn-connections" Interrupt Continues LostNodes, Limit::None, Some(event::AUTOMATION),
+        "Closes an API server's connections to the Pods that `withdraw-pods` has marked, such as a webhook's.";
     ResetPodConnections "reset-pod-connections" Interrupt Continues LostNodes, Limit::None, Some(event::AUTOMATION),
         "Resets the Pods' connections to the Pods of a lost node.";
     Defragment "defragment" Interrupt Stops Repair, Limit::Own("once an hour"), Some(event::AUTOMATION),

@@ -18,6 +18,10 @@ pub struct FailoverSpec {
     /// them, from feature level 3 on; it also keeps new Pods off a node whose pod network is down. `report` only reports it, and
     /// requires feature level 3.
     pub lost_nodes: LostNodes,
+    /// Whether the members elect a new leader of etcd or of the agents as soon as a majority finds the leader's host lost. The default
+    /// is true. With false, they wait for their election timeouts; that requires feature level 5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub early_election: Option<bool>,
 }
 
 /// `spec.failover.lostNodes`
@@ -45,7 +49,8 @@ pub enum ImpairedHosts {
 }
 
 pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> FailoverSpec {
-    let failover = r.section(spec, "failover", &["impairedHosts", "lostNodes"]);
+    let known = &["impairedHosts", "lostNodes", "earlyElection"];
+    let failover = r.section(spec, "failover", known);
     let policies = [
         ("avoid", ImpairedHosts::Avoid),
         ("report", ImpairedHosts::Report),
@@ -63,6 +68,10 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> FailoverSpec {
     FailoverSpec {
         impaired_hosts: impaired_hosts.unwrap_or_default(),
         lost_nodes: lost_nodes.unwrap_or_default(),
+        // The default is not stored, so that older agents can read the spec.
+        early_election: r
+            .optional(&failover, "earlyElection", scalars::flag)
+            .filter(|is_on| !is_on),
     }
 }
 
@@ -80,7 +89,11 @@ mod tests {
 
     #[test]
     fn the_defaults_act_and_are_not_stored() {
-        for failover in ["", "{}", "{impairedHosts: avoid, lostNodes: withdraw}"] {
+        for failover in [
+            "",
+            "{}",
+            "{impairedHosts: avoid, lostNodes: withdraw, earlyElection: true}",
+        ] {
             let spec = parse(failover).unwrap();
             assert_eq!(spec.failover.impaired_hosts, ImpairedHosts::Avoid);
             assert_eq!(spec.failover.lost_nodes, LostNodes::Withdraw);
@@ -96,6 +109,9 @@ mod tests {
         let stored = parse("{lostNodes: report}").unwrap().to_yaml();
         let spec = ClusterSpec::parse(&stored).unwrap();
         assert_eq!(spec.failover.lost_nodes, LostNodes::Report);
+        let stored = parse("{earlyElection: false}").unwrap().to_yaml();
+        let spec = ClusterSpec::parse(&stored).unwrap();
+        assert_eq!(spec.failover.early_election, Some(false));
     }
 
     #[test]

@@ -5,16 +5,15 @@
 
 /// A new leader commits the entries that it has inherited within this time, so their writes are not failed needlessly.
 pub const SETTLE_MS: u64 = 50;
-const SILENT_HEARTBEATS: u64 = 3;
 
 /// What a host measures once its etcd member has named a new leader for [`SETTLE_MS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Election<'a> {
-    /// The former leader's host sends no datagrams of the VIP's lease. etcd's silence alone does not show a loss, because after a
-    /// transfer of the leadership, two followers have little to send to each other.
-    pub is_host_silent: bool,
-    /// For how long the member has received nothing from that host; `None` if it has no connection to it.
-    pub silent_ms: Option<u64>,
+    /// The former leader was silent or disconnected before the member knew a new one, or its host answers no probe. Silence after the
+    /// election shows no loss, because after a transfer of the leadership, two followers have little to send to each other.
+    pub was_lost: bool,
+    /// The time since the member last heard from the former leader before the election.
+    pub silent_ms: u64,
     /// The member's metrics; empty if they could not be read.
     pub metrics: &'a str,
     pub heartbeat_ms: u64,
@@ -24,12 +23,10 @@ impl Election<'_> {
     /// A connection may wait for a lost write if it has carried a request within this many milliseconds. `None` if none is to be
     /// closed, which is also the answer to any missing measurement.
     pub fn lost_within_ms(&self) -> Option<u64> {
-        let silent_ms = self.silent_ms?;
-        let is_lost = self.is_host_silent && silent_ms >= SILENT_HEARTBEATS * self.heartbeat_ms;
         // Without a leader, etcd would refuse the API server's watches, and its caches would list everything again.
         let has_leader = self.gauge("etcd_server_has_leader")? == 1;
         let has_pending = self.gauge("etcd_server_proposals_pending")? > 0;
-        (is_lost && has_leader && has_pending).then_some(silent_ms + self.heartbeat_ms)
+        (self.was_lost && has_leader && has_pending).then_some(self.silent_ms + self.heartbeat_ms)
     }
 
     fn gauge(&self, name: &str) -> Option<u64> {
@@ -49,30 +46,23 @@ mod tests {
                 "etcd_server_has_leader {has_leader}\netcd_server_proposals_pending {pending}\n"
             )
         };
-        let within_ms = |is_host_silent, silent_ms, metrics: &str| {
+        let within_ms = |was_lost, metrics: &str| {
             let election = Election {
-                is_host_silent,
-                silent_ms,
+                was_lost,
+                silent_ms: 1_400,
                 metrics,
                 heartbeat_ms: 100,
             };
             election.lost_within_ms()
         };
-        assert_eq!(within_ms(true, Some(1_400), &metrics(1, 3)), Some(1_500));
-        assert_eq!(within_ms(true, Some(300), &metrics(1, 1)), Some(400));
-        for (case, is_host_silent, silent_ms, metrics) in [
-            ("a planned transfer", false, Some(1_400), metrics(1, 3)),
-            ("only khavip is down", true, Some(299), metrics(1, 3)),
-            ("a stop after a transfer", true, None, metrics(1, 3)),
-            ("no leader", true, Some(1_400), metrics(0, 3)),
-            ("no write waits", true, Some(1_400), metrics(1, 0)),
-            ("no metrics", true, Some(1_400), String::new()),
+        assert_eq!(within_ms(true, &metrics(1, 3)), Some(1_500));
+        for (case, was_lost, metrics) in [
+            ("a planned transfer", false, metrics(1, 3)),
+            ("no leader", true, metrics(0, 3)),
+            ("no write waits", true, metrics(1, 0)),
+            ("no metrics", true, String::new()),
         ] {
-            assert_eq!(
-                within_ms(is_host_silent, silent_ms, &metrics),
-                None,
-                "{case}"
-            );
+            assert_eq!(within_ms(was_lost, &metrics), None, "{case}");
         }
     }
 }

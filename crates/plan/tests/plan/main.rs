@@ -7,6 +7,7 @@ mod clean_restore;
 mod commands;
 mod conflicts;
 mod draining;
+mod early_election;
 mod engine;
 mod etcd_data;
 mod events;

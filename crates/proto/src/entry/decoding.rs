@@ -150,7 +150,8 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
         Wire::RaiseFeatureLevel(r)
         | Wire::RaiseBeyondLevelOne(r)
         | Wire::RaiseBeyondLevelTwo(r)
-        | Wire::RaiseBeyondLevelThree(r) => Command::RaiseFeatureLevel {
+        | Wire::RaiseBeyondLevelThree(r)
+        | Wire::RaiseBeyondLevelFour(r) => Command::RaiseFeatureLevel {
             level: r.level,
             host_ids: r.host_ids,
         },

@@ -435,6 +435,7 @@ impl Host {
         let request = v1::VipHandOverRequest {
             successor_id,
             rest_ms,
+            planned: false,
         };
         let answer = self.call(async |channel| VipClient::new(channel).hand_over(request).await);
         answer.expect("handed over").into_inner().held

@@ -94,6 +94,13 @@ impl<'a> Run<'a> {
         }
         self.clients = Some(Availability::start(cluster));
         self.falsely_green = false;
+        let relists = || {
+            names
+                .iter()
+                .map(|host| cluster.api_server_relists(host))
+                .collect::<Vec<_>>()
+        };
+        let relists_before = relists();
         if let Some((index, fault)) = round.node_fault {
             let node = cluster.lab().nodes()[index].name();
             self.report.add(&format!("faults of a node: {fault:?}"), 1);
@@ -150,6 +157,17 @@ impl<'a> Run<'a> {
             "clients not served",
             &summary.violations(may_fail(round, self.limit)),
         );
+        // A member that has no leader for seconds ends its API server's watches, with or without khactl.
+        if round.disturbance.is_none() && has_healthy_majority(round) {
+            let grown = std::iter::zip(relists(), relists_before).enumerate();
+            let spared = grown
+                .filter(|(index, (now, before))| now > before && !round.victims.contains(index));
+            let hosts: Vec<String> = spared
+                .map(|(index, _)| format!("{}: {round:?}", names[index]))
+                .collect();
+            self.report
+                .check("API servers without a fault that listed again", &hosts);
+        }
         // A restore can commit although its command fails, and the revision shows that.
         if let Some((revision, succeeded)) = restores
             && (succeeded || cluster.revision() > revision + RESTORE_GAP)

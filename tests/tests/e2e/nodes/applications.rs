@@ -1,7 +1,10 @@
 //! One small cluster goes through what keeps applications available. The long tests beside this one have the variations.
 
 use anyhow::Result;
-use khactl_tests::{Cluster, NodeFault, StatefulWriter, built_bundle, with_service_ports};
+use khactl_lab::CLIENT;
+use khactl_tests::{
+    Cluster, Extension, NodeFault, SOON, StatefulWriter, built_bundle, until, with_service_ports,
+};
 
 use super::{NODES, khactl, kubectl};
 
@@ -20,6 +23,7 @@ fn a_service_at_the_vip_and_a_stateful_pod_survive_a_lost_node_and_a_node_repair
     let writer = StatefulWriter::deploy(cluster)?;
     let first = writer.await_write()?;
     let lost = &first.node;
+    cluster.deploy_extension_on(lost, NODES.into_iter().find(|node| node != lost).unwrap());
 
     cluster.step(&format!("{lost} is lost, and its Pod leaves the Service"));
     cluster.host(lost).kill()?;
@@ -28,6 +32,23 @@ fn a_service_at_the_vip_and_a_stateful_pod_survive_a_lost_node_and_a_node_repair
         cluster,
         &format!("wait pod/web-{lost} --for=condition=Ready=false"),
     );
+    until(
+        "the API server's connections to the lost replica are closed",
+        SOON,
+        || {
+            khactl(cluster, "events --limit=0")
+                .stdout
+                .find("close-withdrawn-connections")
+        },
+    );
+    for extension in [Extension::Webhook, Extension::AggregatedApi] {
+        let mut api = cluster.api();
+        cluster.inside(CLIENT, || {
+            until("the other replica answers", SOON, || {
+                extension.works(&mut api).then_some(())
+            })
+        });
+    }
     // Kubernetes would mark the Node first, so khactl has withdrawn the Pod.
     let ready = "-o=jsonpath={.status.conditions[?(@.type=='Ready')].status}";
     assert_eq!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use khactl_lab::{Fault, Signal};
 use khactl_model::event::History;
-use khactl_tests::{Cluster, LONG, SOON, built_bundle, until};
+use khactl_tests::{Cluster, LONG, Place, SOON, built_bundle, until};
 use serde_json::json;
 
 use super::{NODES, kubectl};
@@ -68,9 +68,15 @@ fn long_services_survive_the_control_plane_and_the_member_with_every_role() {
 
     let lost = cluster.gather_roles();
     let from = MEMBERS.into_iter().find(|name| *name != lost).unwrap();
+    // With nine programs, at least one has its connection to the lost host in 97 of 100 runs.
+    let mut programs = cluster.start_lease_holders(&[Place::Host(from); 9]);
     let outage = cluster.outage_after_power_loss(from, &lost);
     cluster.step(&format!("{lost} is lost with every role: {outage:.2?}"));
     assert!(outage.service.max(outage.dns) < OUTAGE_MAX);
+    // A program exits 12 s after its last renewal.
+    std::thread::sleep(Duration::from_secs(12));
+    assert!(!programs.iter_mut().any(khactl_tests::Running::has_exited));
+    drop(programs);
     returns(&cluster, from, &lost);
     cluster.await_ready(MEMBERS.len());
 

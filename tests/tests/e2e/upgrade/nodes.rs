@@ -140,7 +140,7 @@ fn upgrade_without_restarts(mixed: &MixedCluster, released: Version, application
         cluster
             .khactl("cp1", &["upgrade", "features", "--yes"])
             .ok();
-        cluster.await_status("the level is 4", |status| status.feature_level == 4);
+        cluster.await_status("the level is 5", |status| status.feature_level == 5);
     });
     upgrade("n2");
 

@@ -5,24 +5,24 @@ use std::fmt::Write as _;
 
 use khactl_tests::Series;
 
-const CONTENDERS: [(&str, &str); 3] = [
-    ("khactl", "#1f6feb"),
-    ("khactl, fast etcd", "#1a7f37"),
-    ("keepalived + haproxy", "#bc4c00"),
-];
+const CONTENDERS: [(&str, &str); 2] = [("khactl", "#1f6feb"), ("keepalived + haproxy", "#bc4c00")];
 const LEFT: f64 = 440.0;
 /// The scale runs from 100 ms to 100 s.
 const DECADE: f64 = 170.0;
 const LANE: f64 = 20.0;
 
-/// Milliseconds by measurement and contender.
 #[derive(Debug, Default)]
-pub(super) struct Figures(BTreeMap<&'static str, BTreeMap<&'static str, Vec<f64>>>);
+pub(super) struct Figures {
+    /// Milliseconds by measurement and contender.
+    times: BTreeMap<&'static str, BTreeMap<&'static str, Vec<f64>>>,
+    /// By measurement and contender, how many of how many programs have exited.
+    exits: BTreeMap<&'static str, BTreeMap<&'static str, (usize, usize)>>,
+}
 
 impl Figures {
     pub(super) fn add(&mut self, measurement: &'static str, contender: &'static str, ms: f64) {
         eprintln!("  {measurement}, {contender}: {ms:.0} ms");
-        self.0
+        self.times
             .entry(measurement)
             .or_default()
             .entry(contender)
@@ -30,21 +30,41 @@ impl Figures {
             .push(ms);
     }
 
+    pub(super) fn count(
+        &mut self,
+        measurement: &'static str,
+        contender: &'static str,
+        has_exited: bool,
+    ) {
+        let (exited, all) = self
+            .exits
+            .entry(measurement)
+            .or_default()
+            .entry(contender)
+            .or_default();
+        (*exited, *all) = (*exited + usize::from(has_exited), *all + 1);
+    }
+
     fn series(&self, measurement: &str, contender: &str) -> Option<Series> {
-        Series::new(self.0.get(measurement)?.get(contender)?.clone())
+        Series::new(self.times.get(measurement)?.get(contender)?.clone())
     }
 
     pub(super) fn table(&self) -> String {
         let mut table = format!(
-            "| Median (worst) | {} |\n|---|---|---|---|\n",
+            "| Median (worst) | {} |\n|---|---|---|\n",
             CONTENDERS.map(|(name, _)| name).join(" | ")
         );
-        for measurement in self.0.keys() {
+        for measurement in self.times.keys() {
             let cell = |series: Series| {
                 format!("{:.2} s ({:.2})", series.median / 1e3, series.worst / 1e3)
             };
             let cells = CONTENDERS
                 .map(|(name, _)| self.series(measurement, name).map_or("-".to_owned(), cell));
+            let _ = writeln!(table, "| {measurement} | {} |", cells.join(" | "));
+        }
+        for (measurement, counts) in &self.exits {
+            let cell = |(exited, all): &(usize, usize)| format!("{exited} of {all}");
+            let cells = CONTENDERS.map(|(name, _)| counts.get(name).map_or("-".to_owned(), cell));
             let _ = writeln!(table, "| {measurement} | {} |", cells.join(" | "));
         }
         table
@@ -54,7 +74,7 @@ impl Figures {
     pub(super) fn plot(&self) -> String {
         let x = |ms: f64| LEFT + (ms.clamp(100.0, 1e5).log10() - 2.0) * DECADE;
         let (mut lanes, mut y) = (String::new(), 30.0);
-        for measurement in self.0.keys() {
+        for measurement in self.times.keys() {
             y += LANE / 2.0;
             let _ = writeln!(
                 lanes,

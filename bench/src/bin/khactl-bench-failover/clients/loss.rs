@@ -1,58 +1,75 @@
-//! cp1 holds the VIP, leads etcd, and loses power. keepalived and haproxy run on the same hosts, and meet the same loss.
+//! A host loses its power, and stays off for a minute. In keepalived's rounds, khad and khanode are paused on the other hosts, so that
+//! etcd and Kubernetes get no help from them.
 
 use std::net::SocketAddr;
 use std::thread;
 use std::time::Duration;
 
-use khactl_lab::measure::now_us;
-use khactl_tests::{Cluster, LONG, Random, SOON, until};
+use khactl_lab::Signal;
+use khactl_lab::measure::{micros, now_us};
+use khactl_tests::{Cluster, Extension, LONG, Place, Random, SOON, Series, built_bundle, until};
 
 use super::figures::Figures;
+use super::ms_between;
 use super::traffic::{Pace, Traffic};
-use super::{form, ms_between};
 use crate::contender::Contender;
 use crate::fault::Fault;
 use crate::keepalived::Keepalived;
 use crate::khactl::whole;
 use crate::side::Side;
 
-const LOST: &str = "cp1";
+const MEMBERS: [&str; 3] = ["cp1", "cp2", "cp3"];
+/// It holds both VIPs.
+const HOLDER: &str = "cp1";
+/// It is never lost.
+const SURVIVOR: &str = "cp3";
 const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
-const PEER: &str = "keepalived + haproxy";
-/// Writes count as restored once they flow this long after the loss: longer than a takeover and an election.
-const OBSERVED_US: u64 = 5_000_000;
+const OFF: Duration = Duration::from_mins(1);
+const WRITERS: usize = 12;
 
-pub(super) fn measure(rounds: usize) -> anyhow::Result<Figures> {
+/// The roles of the lost host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Roles {
+    /// The VIP, and the leaderships of etcd, the agents and the controller managers.
+    All,
+    Vip,
+    Etcd,
+}
+
+/// keepalived gets a third of the rounds, because the timeouts that it waits for hardly vary.
+pub(super) fn measure(roles: Roles, rounds: usize) -> anyhow::Result<Figures> {
     let (mut figures, mut random) = (Figures::default(), Random::seeded());
-    for (profile, name) in [("standard", "khactl"), ("fast", "khactl, fast etcd")] {
-        let cluster = form("benchloss", 3, profile);
-        let keepalived = (profile == "standard")
-            .then(|| Keepalived::up(&cluster, &[Contender::KeepalivedHaproxy]));
-        let mut keepalived = keepalived.transpose()?;
-        for number in 1..=rounds {
-            cluster.step(&format!("{name}: round {number}"));
-            prepare(&cluster, keepalived.as_ref());
-            round(
-                &cluster,
-                name,
-                keepalived.as_mut(),
-                &mut figures,
-                &mut random,
-            )?;
+    let cluster = Cluster::boot_with_nodes("benchloss", MEMBERS.len(), 0, &built_bundle());
+    // The arguments are those of a new spec.
+    cluster.form_from(&format!(
+        "{}    apiServer: {{extraSans: [{}], extraArgs: {{goaway-chance: '0.001'}}}}\n    \
+         controllerManager: {{extraArgs: {{kube-api-qps: '200', kube-api-burst: '300'}}}}\n{}",
+        cluster.spec().yaml(),
+        Contender::KeepalivedHaproxy.vip(),
+        cluster.node_sections("controlPlane: schedulable")
+    ));
+    cluster.await_nodes(&MEMBERS);
+    cluster.deploy_web_on(&MEMBERS);
+    let mut keepalived = Keepalived::up(&cluster, &[Contender::KeepalivedHaproxy])?;
+    for number in 0..rounds {
+        let peer =
+            (number % 3 == 0).then_some(("keepalived + haproxy", Contender::KeepalivedHaproxy));
+        for side in [("khactl", Contender::KhactlLan)].into_iter().chain(peer) {
+            cluster.step(&format!("{}: round {}", side.0, number + 1));
+            let lost = assign(&cluster, roles, &keepalived);
+            round(&cluster, side, lost, &mut figures, &mut random);
+            keepalived.undo(Fault::HostLost, lost)?;
         }
     }
     Ok(figures)
 }
 
-fn direct(cluster: &Cluster) -> SocketAddr {
-    (cluster.host("cp2").address(), 6443).into()
-}
-
 /// Waits until the `kubernetes` Service lists the host, or does not.
-fn await_listed(cluster: &Cluster, listed: bool) -> u64 {
+fn await_listed(cluster: &Cluster, host: &str, listed: bool) -> u64 {
+    let direct = SocketAddr::from((cluster.host(SURVIVOR).address(), 6443));
     let (mut api, address) = (
-        cluster.api().at(direct(cluster)),
-        cluster.host(LOST).address().to_string(),
+        cluster.api().at(direct),
+        cluster.host(host).address().to_string(),
     );
     cluster.inside("client", || {
         until("the endpoints change", SOON, || {
@@ -66,129 +83,174 @@ fn await_listed(cluster: &Cluster, listed: bool) -> u64 {
     })
 }
 
+/// Gives cp1 every address, and etcd's leadership.
 pub(super) fn prepare(cluster: &Cluster, keepalived: Option<&Keepalived<'_>>) {
-    cluster.await_ready(3);
-    until("cp1 holds every address and leads etcd", LONG, || {
-        if whole(cluster)? != LOST {
-            cluster.khactl(LOST, &["vip", "transfer", LOST]);
-            return None;
-        }
-        let members = cluster.status(LOST)?.etcd;
-        let leader = members.iter().find(|member| {
-            member
-                .health
-                .as_ref()
-                .is_some_and(|health| health.is_leader)
-        })?;
-        if leader.host != LOST {
-            let id = &members.iter().find(|member| member.host == LOST)?.member_id;
-            cluster.sh(&leader.host, &format!("etcdctl move-leader {id} || true"));
+    cluster.await_ready(MEMBERS.len());
+    until("cp1 holds every address", LONG, || {
+        if whole(cluster)? != HOLDER {
+            cluster.khactl(HOLDER, &["vip", "transfer", HOLDER]);
             return None;
         }
         keepalived
             .is_none_or(|side| side.settled().is_some())
             .then_some(())
     });
-    await_listed(cluster, true);
+    transfer(cluster, ["etcd", "move-leader", HOLDER]);
+    await_listed(cluster, HOLDER, true);
+}
+
+fn transfer(cluster: &Cluster, command: [&str; 3]) {
+    until(&format!("{command:?} succeeds"), LONG, || {
+        cluster.khactl(HOLDER, &command).is_ok().then_some(())
+    });
+}
+
+/// Returns the host that now has these roles, and no other.
+fn assign(cluster: &Cluster, roles: Roles, keepalived: &Keepalived<'_>) -> &'static str {
+    let lost = if roles == Roles::Etcd { "cp2" } else { HOLDER };
+    cluster.await_ready(MEMBERS.len());
+    cluster.await_nodes(&MEMBERS);
+    until(
+        "the controller managers have the right leader",
+        LONG,
+        || {
+            let lease =
+                cluster.object(&["lease/kube-controller-manager", "--namespace=kube-system"]);
+            let (leader, _) = lease["spec"]["holderIdentity"].as_str()?.split_once('_')?;
+            let is_right = (leader == lost) == (roles == Roles::All);
+            if !is_right {
+                cluster.khactl(
+                    HOLDER,
+                    &["restart", "kube-controller-manager", "--host", leader],
+                );
+            }
+            is_right.then_some(())
+        },
+    );
+    cluster.place_dns_on(lost);
+    cluster.await_web(SURVIVOR, lost);
+    cluster.deploy_extension_on(lost, SURVIVOR);
+    prepare(cluster, Some(keepalived));
+    transfer(
+        cluster,
+        [
+            "etcd",
+            "move-leader",
+            if roles == Roles::Vip { "cp2" } else { lost },
+        ],
+    );
+    transfer(
+        cluster,
+        [
+            "leader",
+            "transfer",
+            if roles == Roles::All { lost } else { SURVIVOR },
+        ],
+    );
+    await_listed(cluster, lost, true);
+    lost
 }
 
 fn round(
     cluster: &Cluster,
-    name: &'static str,
-    keepalived: Option<&mut Keepalived<'_>>,
+    (name, contender): (&'static str, Contender),
+    lost: &str,
     figures: &mut Figures,
     random: &mut Random,
-) -> anyhow::Result<()> {
-    let mut sides = vec![(name, Contender::KhactlLan)];
-    sides.extend(
-        keepalived
-            .is_some()
-            .then_some((PEER, Contender::KeepalivedHaproxy)),
-    );
-    let start = |(name, contender): &(&'static str, Contender)| {
+) {
+    let server = contender.target();
+    let places = [
+        ("Leases lost outside the cluster", Place::Outside(server)),
+        ("Leases lost in a Pod", Place::Pod(SURVIVOR)),
+        ("Leases lost in a host's network", Place::Host(SURVIVOR)),
+    ]
+    .repeat(3);
+    let programs =
+        cluster.start_lease_holders(&places.iter().map(|(_, place)| *place).collect::<Vec<_>>());
+    let writers: Vec<_> = (0..WRITERS)
+        .map(|number| {
+            thread::sleep(Duration::from_millis(8));
+            Traffic::writes(cluster, &format!("waiting-{number}"), server, Pace::WAITING)
+        })
+        .collect();
+    let others = [
         (
-            *name,
-            Traffic::writes(
-                cluster,
-                contender.word(),
-                contender.target(),
-                Pace::INDEPENDENT,
-            ),
-            Traffic::watch(cluster, contender.target()),
-        )
-    };
-    let sides: Vec<_> = sides.iter().map(start).collect();
-    let patient = Traffic::writes(cluster, "patient", direct(cluster), Pace::PATIENT);
-    let flows = |traffic: &Traffic, from_us| {
+            "No write is acknowledged for",
+            Traffic::writes(cluster, "impatient", server, Pace::INDEPENDENT),
+        ),
+        (
+            "A kubectl watch is silent for",
+            Traffic::watch(cluster, server),
+        ),
+        (
+            "A webhook fails for",
+            Traffic::calls(cluster, Extension::Webhook, server),
+        ),
+        (
+            "An aggregated API fails for",
+            Traffic::calls(cluster, Extension::AggregatedApi, server),
+        ),
+    ];
+    let await_flow = |from_us| {
+        let mut all = writers
+            .iter()
+            .chain(others.iter().map(|(_, traffic)| traffic));
+        let mut waiting = all.next();
         until("the traffic flows", SOON, || {
-            traffic.flows_after(from_us).then_some(())
+            while waiting.is_some_and(|traffic| traffic.flows_after(from_us)) {
+                waiting = all.next();
+            }
+            waiting.is_none().then_some(())
         });
     };
-    for (_, writes, watch) in &sides {
-        flows(writes, 0);
-        flows(watch, 0);
-    }
-    let idle = cluster.idle_clients(&[Contender::KhactlLan.target()], 20);
+    await_flow(0);
+    let signal_agents = |signal| {
+        for host in MEMBERS
+            .into_iter()
+            .filter(|host| *host != lost && !contender.is_khactl())
+        {
+            cluster.host(host).signal_each(&["khad", "khanode"], signal);
+        }
+    };
+    signal_agents(Signal::STOP);
     // The loss meets the periodic checks at any phase.
     thread::sleep(random.below(Duration::from_secs(1)) + Duration::from_millis(300));
 
-    let lost_us = now_us();
-    let (reset_us, withdrawn_us) = thread::scope(|scope| {
-        let waits = [
-            scope.spawn(|| idle.await_reset()),
-            scope.spawn(|| await_listed(cluster, false)),
-        ];
-        cluster
-            .lab()
-            .kill(LOST)
-            .map(|()| waits.map(|wait| wait.join().expect("measured")).into())
-    })?;
+    let (outage, withdrawn_us) = thread::scope(|scope| {
+        let withdrawn = scope.spawn(|| await_listed(cluster, lost, false));
+        (
+            cluster.outage_after_power_loss(SURVIVOR, lost),
+            withdrawn.join().expect("measured"),
+        )
+    });
+    let end_us = outage.cut_us + micros(OFF);
+    thread::sleep(Duration::from_micros(end_us.saturating_sub(now_us())));
+    await_flow(end_us);
+    signal_agents(Signal::CONT);
+
+    let gaps = Series::new(
+        writers
+            .iter()
+            .map(|it| it.longest_gap_ms(outage.cut_us))
+            .collect(),
+    )
+    .expect("writers");
+    figures.add("The median waiting writer stalls for", name, gaps.median);
+    figures.add("The slowest waiting writer stalls for", name, gaps.worst);
+    for (measurement, traffic) in &others {
+        figures.add(measurement, name, traffic.longest_gap_ms(outage.cut_us));
+    }
     figures.add(
-        "Open connections are reset after",
+        "A Service fails for a Pod for",
         name,
-        ms_between(lost_us, reset_us),
+        outage.service.as_secs_f64() * 1e3,
     );
     figures.add(
         "The kubernetes Service drops the host after",
         name,
-        ms_between(lost_us, withdrawn_us),
+        ms_between(outage.cut_us, withdrawn_us),
     );
-    flows(&patient, lost_us + OBSERVED_US);
-    figures.add(
-        "A write in flight waits",
-        name,
-        patient.longest_gap_ms(lost_us),
-    );
-    let mut watches = Vec::new();
-    for (name, writes, watch) in sides {
-        flows(&writes, lost_us + OBSERVED_US);
-        figures.add(
-            "No write is acknowledged for",
-            name,
-            writes.longest_gap_ms(lost_us),
-        );
-        if watch.flows_after(lost_us + OBSERVED_US) {
-            figures.add(
-                "A kubectl watch is silent for",
-                name,
-                watch.longest_gap_ms(lost_us),
-            );
-        } else {
-            watches.push((name, watch));
-        }
+    for ((measurement, _), mut program) in places.into_iter().zip(programs) {
+        figures.count(measurement, name, program.has_exited());
     }
-    // A watch that is still silent waits for its own ping, so the host can boot meanwhile.
-    match keepalived {
-        Some(side) => side.undo(Fault::HostLost, LOST)?,
-        None => cluster.lab().start(LOST)?,
-    }
-    for (name, watch) in watches {
-        flows(&watch, lost_us + OBSERVED_US);
-        figures.add(
-            "A kubectl watch is silent for",
-            name,
-            watch.longest_gap_ms(lost_us),
-        );
-    }
-    Ok(())
 }

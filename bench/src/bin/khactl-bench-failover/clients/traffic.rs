@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use khactl_lab::measure::now_us;
-use khactl_tests::{Cluster, HostNetwork};
+use khactl_tests::{Cluster, Extension, HostNetwork};
 
 use super::ms_between;
 
@@ -29,11 +29,11 @@ impl Pace {
         period: Duration::from_millis(200),
         timeout: Duration::from_millis(190),
     };
-    /// One writer that waits for each answer.
-    pub(super) const PATIENT: Self = Self {
+    /// One writer that waits for each answer, until client-go would close its connection.
+    pub(super) const WAITING: Self = Self {
         writers: 1,
         period: Duration::from_millis(100),
-        timeout: Duration::from_secs(30),
+        timeout: Duration::from_secs(45),
     };
     pub(super) const SATURATING: Self = Self {
         writers: 8,
@@ -82,6 +82,23 @@ impl Traffic {
                 }
             });
         }
+        Self(times)
+    }
+
+    /// One client that waits for each answer of a webhook or an aggregated API.
+    pub(super) fn calls(cluster: &Cluster, extension: Extension, server: SocketAddr) -> Self {
+        let times = Arc::default();
+        let (weak, mut api) = (Arc::downgrade(&times), cluster.api().at(server));
+        let network = HostNetwork::of(cluster.lab().client()).expect("the client is on");
+        thread::spawn(move || {
+            network.enter().expect("entered");
+            while weak.strong_count() > 0 {
+                if extension.works(&mut api) {
+                    note(&weak);
+                }
+                thread::sleep(Pace::WAITING.period);
+            }
+        });
         Self(times)
     }
 

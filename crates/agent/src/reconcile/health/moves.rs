@@ -28,7 +28,7 @@ pub(super) async fn run(agent: &Agent, member: &Member) {
             health.next_holder(state, &*spec.of(state).filter(|_| holds)?, own_id)
         },
         |to, _| async move {
-            own_hand_over(&member.cluster.config, to.id)
+            own_hand_over(&member.cluster.config, to.id, false)
                 .await
                 .map_err(|error| error.cause)
         },

@@ -7,9 +7,10 @@ use khactl_kube::pod_readiness::{EndpointSlice, Pod, replaceable};
 use khactl_model::automation::Action;
 use khactl_model::event::Event;
 use khactl_plan::nodes::lost::can_take_over;
+use khactl_proto::v1;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::pki::api_client::api;
 use crate::state::member::Member;
@@ -35,11 +36,26 @@ enum Pass {
 
 /// Returns when there is nothing more to do about this loss of the node.
 pub(super) async fn run(member: &Member, node: &str, permits: &Semaphore) {
+    let (sender, addresses) = watch::channel(Vec::new());
+    tokio::join!(
+        mark(member, node, permits, sender),
+        announce(member, node, addresses)
+    );
+}
+
+/// `addresses` gets those of the Pods that are about to be marked.
+async fn mark(
+    member: &Member,
+    node: &str,
+    permits: &Semaphore,
+    addresses: watch::Sender<Vec<String>>,
+) {
     let (began_ms, mut marked) = (time::boot_ms(), BTreeSet::new());
     let (mut timeout, mut interval) = (FIRST_TIMEOUT, Duration::from_secs(1));
     loop {
         let (permit, before) = (permits.acquire().await, marked.len());
-        let outcome = tokio::time::timeout(timeout, pass(member, node, &mut marked)).await;
+        let outcome =
+            tokio::time::timeout(timeout, pass(member, node, &mut marked, &addresses)).await;
         drop(permit);
         if marked.len() > before {
             let pods = counted(marked.len() - before, "Pod", "Pods");
@@ -82,6 +98,7 @@ async fn pass(
     member: &Member,
     node: &str,
     marked: &mut BTreeSet<String>,
+    addresses: &watch::Sender<Vec<String>>,
 ) -> Result<Pass, ApiError> {
     let api = &api(member)
         .await
@@ -114,6 +131,17 @@ async fn pass(
         Pass::Skipped
     });
     let now = &time::utc_text(time::wall_ms());
+    if !chosen.is_empty() {
+        let new = chosen
+            .iter()
+            .flat_map(|pod| pod.addresses())
+            .map(str::to_owned);
+        addresses.send_modify(|all| {
+            all.extend(new);
+            all.sort();
+            all.dedup();
+        });
+    }
     let writes: Vec<_> = chosen
         .into_iter()
         .map(|pod| async move { (pod.uid(), pod.mark_unready(api, now).await) })
@@ -128,4 +156,38 @@ async fn pass(
         }
     }
     result
+}
+
+/// Has each member close its API server's connections to these Pods. That does not wait for the marks, because a webhook among the
+/// Pods may be called for them.
+async fn announce(member: &Member, node: &str, mut addresses: watch::Receiver<Vec<String>>) {
+    let cluster = &member.cluster;
+    while addresses.changed().await.is_ok() {
+        let request = &v1::WithdrawPodsRequest {
+            node: node.to_owned(),
+            addresses: addresses.borrow_and_update().clone(),
+        };
+        member.incidents.note_withdrawn(request);
+        let state = cluster.state();
+        let others = state
+            .hosts
+            .values()
+            .filter(|it| it.name != node && it.id != cluster.record.host_id);
+        let peers: Vec<_> = others
+            .map(|host| cluster.peer(host.agent_address()))
+            .collect();
+        let calls = peers.into_iter().map(|mut peer| async move {
+            // The API server of an older agent waits for its own timeouts.
+            let is_lost = |status: tonic::Status| status.code() != tonic::Code::Unimplemented;
+            while peer
+                .withdraw_pods(request.clone())
+                .await
+                .is_err_and(is_lost)
+            {
+                time::pause(RETRY).await;
+            }
+        });
+        let all = futures::future::join_all(calls);
+        let _late = tokio::time::timeout(Duration::from_millis(FAILOVER_MS), all).await;
+    }
 }

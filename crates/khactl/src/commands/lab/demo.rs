@@ -79,9 +79,18 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
     let mut probe = lab.client().exec("khactl").map_err(&context)?;
     probe.args(["lab", "probe", "--target", &format!("{VIP}:{PORT}")]);
     let probe = Measurement::start(probe).map_err(&context)?;
-    let mut write = lab.client().exec("khactl").map_err(&context)?;
-    write.args(["lab", "write", "--kubeconfig", KUBECONFIG]);
-    let write = Measurement::start(write).map_err(&context)?;
+    let writer = |options: &[&str]| {
+        let mut write = lab.client().exec("khactl")?;
+        write
+            .args(["lab", "write", "--kubeconfig", KUBECONFIG])
+            .args(options);
+        Measurement::start(write)
+    };
+    let waiting = ["--wait", "--prefix=lab-wait", "--every-ms=50"];
+    let write = [
+        writer(&[]).map_err(&context)?,
+        writer(&waiting).map_err(&context)?,
+    ];
     wait_until_serving(&write, now_us())?;
 
     let mut moments = Vec::new();
@@ -107,7 +116,8 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
 
     let requests = web.map(Measurement::stop).transpose().map_err(&context)?;
     let connects = probe.stop().map_err(&context)?;
-    let written = write.stop().map_err(&context)?;
+    let [written, waited] = write.map(|writer| writer.stop().map_err(&context));
+    let (written, waited) = (written?, waited?);
     if let Some(node) = lost_node {
         print_progress(&format!("bringing {node} back"))?;
         lab.start(&node).map_err(&context)?;
@@ -120,6 +130,7 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
                 name: pair[0].0.clone(),
                 connects: tally(&connects, SampleKind::Connect, from, to),
                 writes: tally(&written, SampleKind::Write, from, to),
+                waiting_writes: tally(&waited, SampleKind::Write, from, to),
                 reads: Some(tally(&written, SampleKind::Read, from, to)),
                 watch: None,
                 web: requests
@@ -129,7 +140,7 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
         })
         .filter(|event| !event.name.is_empty())
         .collect();
-    let (acknowledged, lost) = verify(lab, &written)?;
+    let (acknowledged, lost) = verify(lab, &[written, waited].concat())?;
     Ok(Report {
         events,
         acknowledged,
@@ -142,7 +153,7 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
 /// event. `while_down` runs while the host is off.
 fn power_cycle<T>(
     lab: &Lab,
-    write: &Measurement,
+    write: &[Measurement],
     host: &str,
     role: &str,
     moments: &mut Vec<(String, u64)>,
@@ -189,11 +200,16 @@ fn lose_node(
     Ok(node)
 }
 
-fn wait_until_serving(write: &Measurement, from_us: u64) -> Result<(), Failure> {
+fn wait_until_serving(writers: &[Measurement], from_us: u64) -> Result<(), Failure> {
     wait(
         "writes through the VIP are acknowledged",
         SERVING_WITHIN,
-        || (write.successes_since(SampleKind::Write, from_us) >= WRITES_AFTER).then_some(()),
+        || {
+            let mut counts = writers
+                .iter()
+                .map(|it| it.successes_since(SampleKind::Write, from_us));
+            counts.all(|count| count >= WRITES_AFTER).then_some(())
+        },
     )
 }
 
@@ -283,6 +299,7 @@ mod tests {
                     name: "cp1 killed (holds the VIP)".into(),
                     connects: counted(900, 130, 271_400),
                     writes: counted(50, 1, 1_204_000),
+                    waiting_writes: counted(50, 1, 1_310_000),
                     reads: Some(counted(50, 0, 1_210_000)),
                     watch: None,
                     web: None,
@@ -291,6 +308,7 @@ mod tests {
                     name: "cp1 back".into(),
                     connects: counted(9000, 0, 4_000),
                     writes: counted(400, 0, 61_000),
+                    waiting_writes: counted(160, 0, 88_000),
                     reads: Some(counted(400, 0, 63_000)),
                     watch: None,
                     web: None,

@@ -275,6 +275,35 @@ const LEVEL_3_FIELDS: Sections = &[
     ),
 ];
 
+/// The fields that level 4 adds.
+const LEVEL_4_FIELDS: Sections = &[
+    ("addons", &["localStorage", "networkPolicy"]),
+    (
+        "localStorage",
+        &[
+            "defaultClass",
+            "enabled",
+            "helperImage",
+            "image",
+            "nodeSelector",
+            "resources",
+            "tolerations",
+        ],
+    ),
+    ("networkPolicy", &["enabled", "image", "resources"]),
+    ("nodes", &["vxlanPort"]),
+    (
+        "fencing",
+        &[
+            "delay",
+            "maxFenced",
+            "powerOnCommand",
+            "shutdownGrace",
+            "startupGrace",
+        ],
+    ),
+];
+
 /// The path of the first field at or below `section` that `level` does not read.
 pub(super) fn newer_field(level: usize, section: &str, value: &Value) -> Option<String> {
     if let Value::Array(items) = value {
@@ -287,6 +316,7 @@ pub(super) fn newer_field(level: usize, section: &str, value: &Value) -> Option<
             LEVEL_1_FIELDS,
             LEVEL_2_FIELDS,
             LEVEL_3_FIELDS,
+            LEVEL_4_FIELDS,
         ]
         .into_iter()
         .take(level + 1)

@@ -101,9 +101,9 @@ fn operation_requirement(kind: OperationKind, entry_level: u32) -> Option<Requir
 /// The level that a stored spec requires. It checks the text, because a newer agent may forward fields that this one lacks.
 pub fn spec_requirement(yaml: &str) -> Option<Requirement> {
     let Ok(tree) = serde_saphyr::from_str::<Value>(yaml) else {
-        return Some(Requirement::new(4, "a spec that is not YAML"));
+        return Some(Requirement::new(5, "a spec that is not YAML"));
     };
-    for (released, level) in [(3, 4), (2, 3), (1, 2)] {
+    for (released, level) in [(4, 5), (3, 4), (2, 3), (1, 2)] {
         if let Some(feature) = newer_field(released, "", &tree) {
             return Some(Requirement::new(level, feature));
         }
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_that_cannot_be_stored_as_an_older_one_requires_level_4() {
+    fn the_fields_and_forms_of_level_4_require_that_level() {
         for (level, nodes) in [
             (
                 2,
@@ -196,6 +196,12 @@ mod tests {
             (4, "maxUnavailable: 25%"),
             (4, "pools: {a: {maxUnavailable: 25%}}"),
             (4, "registries: {'*': {mirrors: ['https://m']}}"),
+            (
+                4,
+                "vxlanPort: 4789, fencing: {command: [/a], powerOnCommand: [/b], maxFenced: 2, delay: 1m, shutdownGrace: 1m, startupGrace: 1m}}\n  \
+                 addons: {networkPolicy: {image: a/b, resources: {limits: {cpu: 1}}}, localStorage: {defaultClass: false, image: a/b, \
+                 helperImage: a/c, nodeSelector: {a: b}, tolerations: [{operator: Exists}], resources: {requests: {cpu: 1}}}",
+            ),
         ] {
             let text = format!(
                 "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  vip: {{addresses: [10.77.0.100/24]}}\n  \
@@ -218,18 +224,19 @@ mod tests {
             (3, "spec.failover"),
             (3, "spec.vip.track"),
             (3, "spec.nodes.kubelet"),
-            (4, "spec.nodes.kubelet.config"),
-            (4, "spec.nodes.pools.gpu.containerd.runtimes.a.newField"),
-            (4, "spec.nodes.registries.quay.newField"),
-            (4, "spec.vip.newField"),
+            (5, "spec.nodes.kubelet.config"),
+            (5, "spec.nodes.pools.gpu.containerd.runtimes.a.newField"),
+            (5, "spec.nodes.registries.quay.newField"),
+            (5, "spec.vip.newField"),
+            (5, "spec.failover.earlyElection"),
             (4, "spec.addons.localStorage"),
             (4, "spec.addons.networkPolicy"),
             (4, "spec.nodes.fencing.powerOnCommand"),
-            (4, "spec.network.podCidr.v4"),
-            (4, "spec.backup.targets.config.newField"),
-            (4, "spec.nodes.newField"),
-            (4, "spec.balancer.limits.cpu"),
-            (4, "spec.addons.coredns.resources.limits.connections"),
+            (5, "spec.network.podCidr.v4"),
+            (5, "spec.backup.targets.config.newField"),
+            (5, "spec.nodes.newField"),
+            (5, "spec.balancer.limits.cpu"),
+            (5, "spec.addons.coredns.resources.limits.connections"),
         ] {
             let nest = |inner, key| format!("{{{key}: {inner}}}");
             let yaml = path.rsplit('.').fold("1".to_owned(), nest);
@@ -238,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_field_in_a_list_item_or_a_new_shape_in_a_map_requires_level_4() {
+    fn a_new_field_in_a_list_item_or_a_new_shape_in_a_map_requires_the_newest_level() {
         for (yaml, feature) in [
             (
                 "spec: {authentication: {oidc: [{issuer: a}, {newField: 1}]}}",
@@ -249,7 +256,7 @@ mod tests {
                 "spec.nodes.registryMirrors.quay",
             ),
         ] {
-            assert_eq!(spec_requirement(yaml), Some(Requirement::new(4, feature)));
+            assert_eq!(spec_requirement(yaml), Some(Requirement::new(5, feature)));
         }
     }
 

@@ -1,4 +1,4 @@
-//! The three clients: one opens connections, one updates a ConfigMap, and one watches that ConfigMap.
+//! The four clients: one opens connections, two update a ConfigMap, and one watches that ConfigMap.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hyper::{Method, StatusCode};
 use khactl_errors::codes;
-use khactl_lab::measure::{Sample, now_us};
+use khactl_lab::measure::{Sample, SampleKind, now_us};
 use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, sleep};
 
@@ -15,7 +15,7 @@ use super::history::WATCH;
 use crate::commands::outage::api::Api;
 use crate::commands::outage::kubeconfig::Access;
 use crate::commands::outage::probe::Probe;
-use crate::commands::outage::sample;
+use crate::commands::outage::{PATIENCE, sample};
 use crate::failure::Failure;
 use crate::output::warn;
 use crate::timestamp;
@@ -79,7 +79,8 @@ impl Clients {
         let outcome = tokio::select! {
             outcome = work => outcome,
             outcome = connect => outcome,
-            () = self.write() => Ok(()),
+            () = self.write(SampleKind::Write, self.timeout) => Ok(()),
+            () = self.write(SampleKind::WaitingWrite, PATIENCE) => Ok(()),
             () = self.watch() => Ok(()),
         };
         for _ in 0..DELETE_ATTEMPTS {
@@ -119,13 +120,14 @@ impl Clients {
         answer.is_ok_and(|(status, _)| status.is_success() || status == StatusCode::NOT_FOUND)
     }
 
-    async fn write(&self) {
-        let mut api = Api::new(self.access.clone(), self.timeout);
+    async fn write(&self, kind: SampleKind, timeout: Duration) {
+        let mut api = Api::new(self.access.clone(), timeout);
         let mut tick = tokio::time::interval(WRITE_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
-            self.record(api.sample(Method::PUT, &self.path(), self.object()).await);
+            let written = api.sample(Method::PUT, &self.path(), self.object()).await;
+            self.record(Sample { kind, ..written });
         }
     }
 

@@ -11,8 +11,13 @@ use crate::failure::Failure;
 
 /// The watch is the only client that reads.
 pub(super) const WATCH: SampleKind = SampleKind::Read;
-/// Each client depends on the one before it.
-const KINDS: [SampleKind; 3] = [SampleKind::Connect, SampleKind::Write, WATCH];
+/// A fault that stops one client also stops those after it.
+const KINDS: [SampleKind; 4] = [
+    SampleKind::Connect,
+    SampleKind::Write,
+    WATCH,
+    SampleKind::WaitingWrite,
+];
 /// A client counts as served after this many successes.
 const SUCCESSES: usize = 10;
 
@@ -64,18 +69,20 @@ pub(super) fn stall(
 pub(super) fn describe(failed: &Sample) -> String {
     let what = match failed.kind {
         SampleKind::Connect => "a connection",
-        SampleKind::Write => "a write",
+        SampleKind::Write | SampleKind::WaitingWrite => "a write",
         SampleKind::Read => "the watch",
     };
     format!("{what} failed: {}", failed.error)
 }
 
 pub(super) fn event(samples: &[Sample], name: String, from_us: u64, to_us: u64) -> Event {
-    let [connects, writes, watch] = KINDS.map(|kind| tally(samples, kind, from_us, to_us));
+    let [connects, writes, watch, waiting_writes] =
+        KINDS.map(|kind| tally(samples, kind, from_us, to_us));
     Event {
         name,
         connects,
         writes,
+        waiting_writes,
         reads: None,
         watch: Some(watch),
         web: None,
@@ -89,6 +96,7 @@ pub(super) fn longest_us(event: &Event) -> u64 {
         .gap_us
         .max(event.connects.gap_us)
         .max(event.writes.gap_us)
+        .max(event.waiting_writes.gap_us)
 }
 
 pub(super) fn validate(events: &[Event], limit: Duration) -> Result<(), Failure> {

@@ -1,0 +1,211 @@
+//! Decides when a follower starts an election without waiting for its timeout (docs/reference/failover-rules.md#early-elections).
+//!
+//! ```text
+//! silence: 0 ──── 1.5 heartbeats ─────────────── 3 heartbeats ─────────────────── + 700 ms
+//!                 three rounds of kernel probes   each candidate in turn asks for consent
+//! ```
+//!
+//! The election itself is an ordinary one, so a wrong decision costs one change of the leader, and never an entry.
+
+use std::collections::BTreeMap;
+
+use khactl_model::command::OperationKind;
+use khactl_model::state::{ClusterState, Host};
+
+use crate::health::{Health, MovableRole, Need, Succession, Traffic, successor};
+use crate::version::numbers;
+
+/// The minor versions of etcd on which the message was tested. etcd's peer protocol is not a public API.
+const TESTED_ETCD: [(u32, u32); 2] = [(3, 5), (3, 6)];
+const SILENT_HEARTBEATS: u64 = 3;
+/// The leader's kernel must miss this many rounds in a row, in which a majority of the voters' kernels answer.
+const ROUNDS: u64 = 3;
+/// After this many rounds without a majority, the fault is not the leader's alone.
+const ISOLATED_ROUNDS: u64 = 2;
+/// Each election restarts the voters' timers, so the last one starts well before those would have expired.
+const TURNS_MS: u64 = 700;
+const TURN_MS_MAX: u64 = 200;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    pub heartbeat_ms: u64,
+    /// The VIP's lease, which states how long an interruption the network may have.
+    pub lease_ms: u64,
+}
+
+impl Timing {
+    /// An incident begins after this much silence from the leader.
+    pub fn suspect_ms(self) -> u64 {
+        self.heartbeat_ms * SILENT_HEARTBEATS / 2
+    }
+
+    /// No election starts before this much silence.
+    pub fn lost_ms(self) -> u64 {
+        self.lease_ms.max(self.heartbeat_ms * SILENT_HEARTBEATS)
+    }
+
+    pub fn round_ms(self) -> u64 {
+        (self.lost_ms() - self.suspect_ms()).div_ceil(ROUNDS)
+    }
+}
+
+/// What one follower knows about one silence of the leader. Times are milliseconds of one clock.
+#[derive(Debug, Clone)]
+pub struct Incident {
+    timing: Timing,
+    voters: usize,
+    silent_ms: u64,
+    missed_rounds: u64,
+    isolated_rounds: u64,
+    /// Since when both signs have held.
+    lost_since_ms: Option<u64>,
+    /// The one candidate that this member has accepted for each term.
+    consents: BTreeMap<u64, u64>,
+}
+
+impl Incident {
+    /// `voters` includes this member and the leader.
+    pub fn new(timing: Timing, voters: usize) -> Self {
+        Self {
+            timing,
+            voters,
+            silent_ms: 0,
+            missed_rounds: 0,
+            isolated_rounds: 0,
+            lost_since_ms: None,
+            consents: BTreeMap::new(),
+        }
+    }
+
+    /// Records for how long nothing has arrived from the leader.
+    pub fn note_silence(&mut self, silent_ms: u64, now_ms: u64) {
+        self.silent_ms = silent_ms;
+        self.assess(now_ms);
+    }
+
+    /// Records that the leader's kernel has answered a probe, however late.
+    pub fn note_answer(&mut self, now_ms: u64) {
+        self.missed_rounds = 0;
+        self.assess(now_ms);
+    }
+
+    /// Records a round that the leader's kernel did not answer, and the kernels of so many other voters did.
+    pub fn note_round(&mut self, others: usize, now_ms: u64) {
+        if self.is_majority(others) {
+            self.missed_rounds += 1;
+        } else {
+            self.missed_rounds = 0;
+            self.isolated_rounds += 1;
+        }
+        self.assess(now_ms);
+    }
+
+    fn assess(&mut self, now_ms: u64) {
+        let is_lost = self.silent_ms >= self.timing.lost_ms()
+            && self.missed_rounds >= ROUNDS
+            && self.isolated_rounds < ISOLATED_ROUNDS;
+        self.lost_since_ms = is_lost.then(|| self.lost_since_ms.unwrap_or(now_ms));
+    }
+
+    /// Whether so many other voters form a majority with this one.
+    pub fn is_majority(&self, others: usize) -> bool {
+        2 * (others + 1) > self.voters
+    }
+
+    /// Whether the candidate at this position among `candidates` may ask for consent now.
+    pub fn is_turn(&self, position: usize, candidates: usize, now_ms: u64) -> bool {
+        let turn_ms = TURN_MS_MAX.min(TURNS_MS / candidates.max(1) as u64);
+        self.lost_since_ms.is_some_and(|since_ms| {
+            (since_ms + position as u64 * turn_ms..since_ms + TURNS_MS).contains(&now_ms)
+        })
+    }
+
+    /// Whether this member agrees that the candidate ends this term. A candidate asks itself last, so that one without a majority
+    /// can still support another.
+    pub fn consent(&mut self, term: u64, candidate: u64) -> bool {
+        self.lost_since_ms.is_some() && *self.consents.entry(term).or_insert(candidate) == candidate
+    }
+
+    pub fn evidence(&self, leader: &str) -> String {
+        format!(
+            "the leader {leader} has been silent for {} ms, and its host answers no probe while a majority does",
+            self.silent_ms
+        )
+    }
+}
+
+/// The Raft state of an etcd member, with member IDs. 0 stands for none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ballot {
+    pub term: u64,
+    pub leader: u64,
+    pub vote: u64,
+}
+
+impl Ballot {
+    /// Whether this member may end its term. After another candidate's attempt, only a member that refused its vote may: it has
+    /// the longer log, and any other would interrupt an election that may still succeed.
+    pub fn is_open(self, lost: u64) -> bool {
+        self.leader == lost || (self.leader == 0 && self.vote == 0)
+    }
+}
+
+pub fn is_tested(etcd_version: &str) -> bool {
+    numbers(etcd_version).is_some_and(|(major, minor, _)| TESTED_ETCD.contains(&(major, minor)))
+}
+
+/// The IDs of the `survivors` that may lead in place of `lost`, best first. There is none during a restore or a recovery, which
+/// stop members on purpose.
+pub fn candidates<'a>(
+    state: &'a ClusterState,
+    health: &'a Health,
+    traffic: Traffic,
+    lost: u64,
+    survivors: Vec<&'a Host>,
+) -> Vec<u64> {
+    let mut operations = state.running_operations();
+    if operations.any(|(_, it)| matches!(it.kind, OperationKind::Restore | OperationKind::Recover))
+    {
+        return Vec::new();
+    }
+    let (mut facts, mut order) = (
+        Succession::new(state, health, lost, Need::Any, survivors),
+        Vec::new(),
+    );
+    facts.ready.sort_by_key(|host| host.id);
+    while let Some(next) = successor(MovableRole::Leader(traffic), &facts) {
+        order.push(next.id);
+        facts.ready.retain(|host| host.id != next.id);
+    }
+    order
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_election_starts_before_three_heartbeats_or_before_the_lease_ends() {
+        for (heartbeat_ms, lease_ms, first_ms) in
+            [(100, 250, 300), (25, 250, 250), (100, 2_000, 2_000)]
+        {
+            let timing = Timing {
+                heartbeat_ms,
+                lease_ms,
+            };
+            let mut incident = Incident::new(timing, 3);
+            (0..ROUNDS).for_each(|_| incident.note_round(1, 0));
+            let first = (0..3_000).find(|&now_ms| {
+                incident.note_silence(now_ms, now_ms);
+                incident.is_turn(0, 2, now_ms)
+            });
+            assert_eq!(first, Some(first_ms));
+        }
+    }
+
+    #[test]
+    fn only_tested_versions_of_etcd_get_the_message() {
+        let tested = ["3.4.16", "3.5.30", "3.6.14", "3.7.1", ""].map(is_tested);
+        assert_eq!(tested, [false, true, true, false, false]);
+    }
+}
