@@ -22,7 +22,7 @@ files() {
   for binary in usr/bin/*; do
     echo "$binary $PREFIX/bin/${binary##*/}"
   done
-  for unit in lib/systemd/system/*.service lib/systemd/system/*.d/*; do
+  for unit in lib/systemd/system/*.service lib/systemd/system/*.slice; do
     [ ! -e "$unit" ] || echo "$unit $UNITS/${unit#lib/systemd/system/}"
   done
   printf '%s %s\n' usr/lib/khactl/stop-host "$PREFIX/bin/khactl-stop-host" \
@@ -34,13 +34,19 @@ files() {
   done
 }
 
+# Versions 0.4.0 and 0.5.0 raised the CPU weights of these slices.
+remove_former_weights() {
+  rm -f "$UNITS/system.slice.d/50-khactl.conf" "$UNITS/user.slice.d/50-khactl.conf"
+  rmdir "$UNITS/system.slice.d" "$UNITS/user.slice.d" 2>/dev/null || true
+}
+
 if [ "${1:-}" = --remove ]; then
+  remove_former_weights
   if $systemd; then
     systemctl disable khactl-shutdown.service || true
     for agent in $agents; do systemctl disable --now "$agent.service" || true; done
   fi
   files | while read -r _ to; do rm -f "$to"; done
-  rmdir "$UNITS/system.slice.d" "$UNITS/user.slice.d" 2>/dev/null || true
   if $systemd; then systemctl daemon-reload; fi
   echo "install: removed; components and Pods keep running, and /etc/khactl, /var/lib/khactl, /var/lib/khactl-node and /var/log/khactl are kept"
   exit
@@ -73,6 +79,7 @@ files | while read -r from to; do
   esac
   mv "$to.new" "$to"
 done
+remove_former_weights
 mkdir -p /etc/khactl /var/log/khactl
 mkdir -p -m 0711 /var/lib/khactl
 ./label-bundles || echo "install: cannot label the bundle directories for SELinux" >&2

@@ -20,7 +20,7 @@ SECRET = "s3cret {{ $HOME' \\n"
 # The spec that `config init` prints; `config show` prints $ACTIVE.
 KHACTL = """#!/bin/sh
 case "$2" in
-  init) echo 'spec: {nodes: {protectHosts: true, containerd: {standardPaths: true}}, addons: {metricsServer: {}, localStorage: {}}}' ;;
+  init) echo 'spec: {nodes: {protectHosts: true, containerd: {standardPaths: true}}, addons: {metricsServer: {minVersion: v0.9.0}, localStorage: {}}}' ;;
   show) echo "$ACTIVE" ;;
 esac
 """
@@ -137,7 +137,7 @@ class Tasks(unittest.TestCase):
 
         new = spec("", "")
         found = yaml.safe_load(new)["spec"]
-        self.assertEqual(found["addons"]["metricsServer"], {"enabled": True})
+        self.assertEqual(found["addons"]["metricsServer"], {"enabled": True, "minVersion": "v0.9.0"})
         self.assertEqual(found["addons"]["localStorage"], {"enabled": True})
         self.assertNotIn("networkPolicy", found["addons"])
         self.assertTrue(found["nodes"]["protectHosts"] and found["nodes"]["containerd"]["standardPaths"])

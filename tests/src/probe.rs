@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use khactl_lab::LabHost;
 use khactl_lab::measure::{Sample, SampleKind, now_us};
-use khactl_sys::realtime::{Permit, fifo_thread};
+use khactl_sys::realtime::{Privilege, fifo_thread};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -66,7 +66,7 @@ impl Probe {
             .name("probe".to_owned())
             .spawn(move || {
                 network.enter()?;
-                if let Permit::Refused(reason) = fifo_thread(PRIORITY) {
+                if let Privilege::Refused(reason) = fifo_thread(PRIORITY) {
                     eprintln!("the probe of {target} may be late: {reason}");
                 }
                 tokio::runtime::Builder::new_current_thread()

@@ -39,6 +39,7 @@ Settings = Mapping[str, Any]
 # As DEFAULT_COREDNS_SINCE in crates/model/src/releases.rs.
 COREDNS_SINCE = 34
 KEPT_FLAGS = {"kube-api-qps": ("controllerManager", "200"), "kube-api-burst": ("controllerManager", "300"), "goaway-chance": ("apiServer", "0.001")}
+METRICS_SERVER_SINCE = 34
 KEPT_ADDONS = ("metricsServer", "localStorage", "networkPolicy")
 # On the members. The role owns everything in it.
 DIRECTORY = "/etc/khactl/pull-files"
@@ -155,6 +156,8 @@ def kept_settings(document: Settings | None, from_backup: bool = False) -> dict[
         kept[name] = value if str(flags.get(name)) == value else None
     kept["minVersion"] = (addons.get("coredns") or {}).get("minVersion")
     kept.update({name: {"enabled": (addons[name] or {}).get("enabled", True)} for name in KEPT_ADDONS if name in addons})
+    if (addons.get("metricsServer") or {}).get("minVersion"):
+        kept["metricsServer"]["minVersion"] = addons["metricsServer"]["minVersion"]
     return {name: value for name, value in kept.items() if value is not None and (name in KEPT_FLAGS or not from_backup)}
 
 
@@ -173,7 +176,10 @@ def with_kept_settings(document: Settings, kept: Settings) -> dict[str, Any]:
         for parent in parents[name]:
             section[parent] = section.get(parent) or {}
             section = section[parent]
-        section.setdefault(name, kept[name])
+        value = kept[name]
+        if name == "metricsServer" and minor and int(minor[1]) < METRICS_SERVER_SINCE:
+            value = {"enabled": value["enabled"]}
+        section.setdefault(name, value)
     return result
 
 

@@ -14,6 +14,7 @@ mod host;
 mod node;
 mod options;
 mod paths;
+pub(crate) mod ranges;
 pub(crate) mod rollout;
 mod scheduling_delay;
 pub(crate) mod sites;
@@ -26,8 +27,9 @@ use khactl_host::bundle::host_arch;
 use khactl_host::network;
 use khactl_host::ports::{self, Protocol};
 use khactl_model::spec::{
-    AddressPrefix, ClusterSpec, Code, HostFactsForSpec, InterfaceFacts, KnownNetworks, Mode,
-    Problem, SpecProblems, ValidSpec, check_on_host, check_on_witness,
+    AddressPrefix, ClusterSpec, Code, HostFactsForSpec, InterfaceFacts, KnownNetworks,
+    KubernetesVersion, Mode, Problem, SpecProblems, ValidSpec, check_on_host, check_on_witness,
+    complete_version,
 };
 use khactl_model::state::{ClusterState, Role};
 use khactl_plan::Delay;
@@ -72,6 +74,16 @@ enum Ports {
     ExceptAgent,
 }
 
+/// How this host comes to its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Arrival {
+    /// It creates a new cluster, which is the only chance to choose the ranges.
+    Creates,
+    Joins,
+    /// It takes over existing data, as in a restore or an import. What does not affect the control plane must not delay that.
+    Resumes,
+}
+
 /// Runs all checks. Those that need a spec are skipped if there is none.
 pub(crate) async fn findings(agent: &Agent, options: &Options) -> Vec<Finding> {
     let Options {
@@ -91,7 +103,12 @@ pub(crate) async fn findings(agent: &Agent, options: &Options) -> Vec<Finding> {
     let witness = own.map_or(options.witness, |host| host.role == Role::Witness);
     all.extend(check(agent, spec, file, Ports::All, witness).await);
     if let Some(spec) = spec {
-        all.extend(node::findings(agent, spec, witness).await);
+        let arrival = match (agent.member(), options.joins) {
+            (Some(_), _) => Arrival::Resumes,
+            (None, true) => Arrival::Joins,
+            (None, false) => Arrival::Creates,
+        };
+        all.extend(of_network_and_node(agent, spec, witness, arrival).await);
     }
     match spec {
         Some(spec) if options.joins => bundle::allow_fetchable(&mut all, spec, host_arch()).await,
@@ -157,73 +174,106 @@ async fn delays(agent: &Agent, round_trip_us: Option<u32>) -> Option<scheduling_
     }
 }
 
-/// What does not keep this host from becoming a member, but would keep other hosts or its own kubelet from working.
-pub(crate) async fn host_warnings(agent: &Agent, spec: &ValidSpec, witness: bool) -> Vec<String> {
-    let mut found = host::quick_checks(agent, Some(spec)).await;
-    found.retain(|one| one.code == codes::FIREWALLD_CLOSED);
-    let node = node::findings(agent, spec, witness).await;
-    found.extend(
-        node.into_iter()
-            .filter(|one| one.level() == Level::Blocking),
-    );
+/// The checks of the cluster's ranges, and khanode's.
+async fn of_network_and_node(
+    agent: &Agent,
+    spec: &ValidSpec,
+    witness: bool,
+    arrival: Arrival,
+) -> Vec<Finding> {
+    let mut found = Box::pin(node::findings(agent, spec, witness)).await;
+    if !witness {
+        found.extend(ranges::findings(spec, arrival));
+    }
+    if arrival == Arrival::Resumes {
+        for one in found
+            .iter_mut()
+            .filter(|one| one.level() == Level::Blocking)
+        {
+            one.set_level(Level::Warning);
+        }
+    }
     found
-        .iter()
-        .map(|one| {
-            format!(
-                "{}: {} ({}); {}",
-                one.check, one.finding, one.code, one.cure
-            )
-        })
-        .collect()
 }
 
-/// Runs the quick checks.
+/// Runs the quick checks that need no spec, before a join contacts the cluster.
 ///
 /// # Errors
 /// There are blocking findings. The error lists all of them.
-pub(crate) async fn refuse_blocking(
-    agent: &Agent,
-    spec: Option<&ValidSpec>,
-    file: &str,
-    context: &str,
-) -> Result<(), AgentError> {
+pub(crate) async fn refuse_without_spec(agent: &Agent, context: &str) -> Result<(), AgentError> {
     own_address(agent, context)?;
-    // The spec is unknown before a join, and in external mode an existing control plane legitimately uses the other ports.
-    let ports = spec.map_or(Ports::AgentOnly, |_| Ports::All);
-    let (mut findings, vip, conflict) = tokio::join!(
-        check(agent, spec, file, ports, false),
-        vip::findings(agent, spec, false),
+    // In external mode, an existing control plane legitimately uses the other ports.
+    let (mut findings, conflict) = tokio::join!(
+        check(agent, None, "", Ports::AgentOnly, false),
         address_conflict::finding(agent.config.advertise_address),
     );
-    findings.extend(vip);
     findings.extend(conflict);
     refuse(findings, context)
 }
 
-/// Like `refuse_blocking`, for when this agent already listens on its port. A missing bundle does not block if it can be fetched:
+/// Runs the quick checks on a cluster's first host, and returns the warnings to show.
+///
+/// # Errors
+/// There are blocking findings. The error lists all of them.
+pub(crate) async fn admit_first_host(
+    agent: &Agent,
+    spec: &ValidSpec,
+    file: &str,
+    arrival: Arrival,
+    context: &str,
+) -> Result<Vec<String>, AgentError> {
+    own_address(agent, context)?;
+    let (mut findings, vip, conflict) = tokio::join!(
+        check(agent, Some(spec), file, Ports::All, false),
+        vip::findings(agent, Some(spec), false),
+        address_conflict::finding(agent.config.advertise_address),
+    );
+    findings.extend(vip);
+    findings.extend(conflict);
+    findings.extend(of_network_and_node(agent, spec, false, arrival).await);
+    admit(findings, context)
+}
+
+/// The same for a joining host, whose agent already listens on its port. A missing bundle does not block if it can be fetched:
 /// the members have this host's architecture, and khad may write to the bundle's directory.
 ///
 /// # Errors
 /// There are blocking findings.
-pub(crate) async fn refuse_blocking_beside_agent_port(
+pub(crate) async fn admit_joining_host(
     agent: &Agent,
     spec: &ValidSpec,
     dry_run: &AdmitResponse,
     context: &str,
-) -> Result<(), AgentError> {
-    let mut findings = check(
-        agent,
-        Some(spec),
-        "the cluster's spec",
-        Ports::ExceptAgent,
-        dry_run.witness,
-    )
-    .await;
+) -> Result<Vec<String>, AgentError> {
+    let (file, witness) = ("the cluster's spec", dry_run.witness);
+    let mut findings = check(agent, Some(spec), file, Ports::ExceptAgent, witness).await;
     bundle::allow_fetchable(&mut findings, spec, &dry_run.bundle_arch).await;
-    refuse(findings, context)
+    findings.extend(of_network_and_node(agent, spec, witness, Arrival::Joins).await);
+    admit(findings, context)
 }
 
-/// Parses a user's spec. A VIP without a prefix gets it from the active spec of `state`, or else from this host's networks.
+/// Returns the warnings about what would keep other hosts or this host's Pods from working.
+fn admit(findings: Vec<Finding>, context: &str) -> Result<Vec<String>, AgentError> {
+    let affects_others = |one: &&Finding| {
+        let is_of_pods = one.check == ranges::CHECK || one.check.starts_with("node");
+        one.code == codes::FIREWALLD_CLOSED || (is_of_pods && one.level() == Level::Warning)
+    };
+    let describe = |one: &Finding| {
+        format!(
+            "{}: {} ({}); {}",
+            one.check, one.finding, one.code, one.cure
+        )
+    };
+    let warnings = findings
+        .iter()
+        .filter(affects_others)
+        .map(describe)
+        .collect();
+    refuse(findings, context).map(|()| warnings)
+}
+
+/// Parses a user's spec. A VIP without a prefix gets it from the active spec of `state`, or else from this host's networks. A minor
+/// version gets its patch release from the bundle.
 ///
 /// # Errors
 /// Every problem in the spec.
@@ -241,7 +291,14 @@ pub(crate) fn parse_spec(
             .unwrap_or_default(),
         host: up.flat_map(|interface| interface.addresses).collect(),
     };
-    ClusterSpec::parse_with_networks(text, networks)
+    let completed = complete_version(text, |bundle, _| {
+        KubernetesVersion::parse(
+            &khactl_bundle::Source::Directory(bundle.into())
+                .manifest()?
+                .kubernetes,
+        )
+    });
+    ClusterSpec::parse_with_networks(completed.as_deref().unwrap_or(text), networks)
 }
 
 /// Combines a spec's problems into one error.
@@ -258,7 +315,7 @@ pub(crate) fn spec_error(problems: &SpecProblems, file: &str, context: &str) -> 
 pub(crate) fn spec_warnings(spec: &ValidSpec, file: &str) -> Vec<String> {
     let warnings = spec.warnings().iter();
     warnings
-        .map(|warning| format!("{}:{warning}", spec_name(file)))
+        .map(|warning| format!("{}. {}", warning.in_file(spec_name(file)), warning.advice))
         .collect()
 }
 
@@ -412,7 +469,7 @@ fn disk(agent: &Agent) -> Vec<Finding> {
                 space.free >> 20,
                 DISK_MIN >> 20
             ),
-            "free disk space there, or change --data-dir",
+            "free disk space there, or set dataDir in /etc/khactl/khad.yaml and restart khad",
         )],
         Ok(space) if space.free < DISK_RECOMMENDED => vec![Finding {
             level: Level::Warning.into(),
@@ -535,6 +592,6 @@ fn on_host(agent: &Agent, spec: &ValidSpec, file: &str, witness: bool) -> Vec<Fi
 }
 
 fn spec_finding(file: &str, problem: &Problem) -> Finding {
-    let finding = format!("{}:{}", spec_name(file), problem.without_advice());
+    let finding = problem.in_file(spec_name(file));
     blocking("spec", &problem.code.to_string(), finding, &problem.advice)
 }

@@ -6,7 +6,6 @@ pub(crate) mod endpoints;
 mod etcd_access;
 pub(crate) mod etcd_loop;
 mod etcd_peers;
-mod etcd_transfer;
 pub(crate) mod executor;
 pub(crate) mod health;
 pub(crate) mod host_loop;

@@ -1,4 +1,6 @@
 //! Owns every task of the agent: each has a name, none outlives its owner.
+//!
+//! Ending khad after a task's panic is the automatic action `restart-agent`.
 
 use std::future::Future;
 use std::sync::{Mutex, PoisonError};

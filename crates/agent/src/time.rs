@@ -1,6 +1,7 @@
 //! Clock, timeout and sleep helpers.
 
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use khactl_sys::clock::monotonic;
@@ -74,6 +75,23 @@ pub(crate) fn utc_text(at_ms: i64) -> String {
 /// The wall clock in seconds since the Unix epoch.
 pub(crate) fn now_s() -> i64 {
     wall_ms() / 1000
+}
+
+/// By how many seconds this host's clock is ahead of the majority's; 0 if it agrees, or if that is not known.
+static SKEW_S: AtomicI64 = AtomicI64::new(0);
+
+pub(crate) fn set_skew_ms(skew_ms: i64) {
+    SKEW_S.store(skew_ms / 1_000, Ordering::Relaxed);
+}
+
+/// The time from which a new certificate must be valid, and how much longer it must last, so that both this host and the majority
+/// accept it.
+pub(crate) fn signing_time() -> (i64, Duration) {
+    let skew_s = SKEW_S.load(Ordering::Relaxed);
+    (
+        now_s() - skew_s.max(0),
+        Duration::from_secs(skew_s.unsigned_abs()),
+    )
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::config::{BalancerConfig, Limits, Method, Network};
 use crate::half_open::{HalfOpen, HalfOpenClients};
 use crate::limit::{ConnectionLimit, descriptor_capacity, limit};
 use crate::node_check::can_take_clients;
-use crate::permits::{Permit, Permits};
+use crate::permits::{Admission, Admissions};
 use crate::pick::{Candidate, Picker};
 use crate::proxy;
 use crate::retry_history::RetryHistory;
@@ -54,7 +54,7 @@ pub struct BalancerStatus {
 pub(crate) struct Shared {
     pub(crate) config: watch::Sender<BalancerConfig>,
     pub(crate) stop: watch::Sender<Option<Duration>>,
-    pub(crate) permits: Permits,
+    pub(crate) permits: Admissions,
     half_open: Arc<HalfOpenClients>,
     /// True while any backend is healthy.
     any_healthy: watch::Sender<bool>,
@@ -96,7 +96,7 @@ impl Balancer {
         let shared = Arc::new(Shared {
             config: watch::Sender::new(BalancerConfig::default()),
             stop: watch::Sender::new(None),
-            permits: Permits::default(),
+            permits: Admissions::default(),
             half_open: Arc::default(),
             any_healthy: watch::Sender::new(false),
             current: Mutex::new(Current {
@@ -134,7 +134,7 @@ impl Balancer {
             current.descriptor_capacity = capacity;
             current.limit = None;
             drop(current);
-            Permit::recount(&self.shared);
+            Admission::recount(&self.shared);
         }
     }
 

@@ -29,7 +29,7 @@ use crate::clients::Client;
 use crate::dial::{Link, dial};
 use crate::half_open::HalfOpen;
 use crate::node_dial::dial_nodes;
-use crate::permits::Permit;
+use crate::permits::Admission;
 use crate::relay::relay;
 use crate::replay::ReplayBuffer;
 use crate::retry_history::RetryHistory;
@@ -97,7 +97,7 @@ enum Opened {
 pub(crate) async fn serve(
     shared: Arc<Shared>,
     accepted: Accepted,
-    _permit: Permit,
+    _permit: Admission,
     _served: LoadGuard,
 ) {
     let Ok(mut client) = accepted.register() else {

@@ -13,7 +13,7 @@ use crate::limit::ConnectionLimit;
 
 /// Counts the permits in use.
 #[derive(Debug, Default)]
-pub(crate) struct Permits {
+pub(crate) struct Admissions {
     taken: AtomicUsize,
     /// A client had to wait and usage is still near the limit. Reported as a problem.
     saturated: Mutex<bool>,
@@ -25,9 +25,9 @@ pub(crate) struct Permits {
 
 /// One client's permit, released on drop.
 #[derive(Debug)]
-pub(crate) struct Permit(Arc<Shared>);
+pub(crate) struct Admission(Arc<Shared>);
 
-impl Permits {
+impl Admissions {
     pub(crate) fn taken(&self) -> usize {
         self.taken.load(Ordering::Relaxed)
     }
@@ -51,7 +51,7 @@ impl Permits {
     }
 }
 
-impl Permit {
+impl Admission {
     /// Waits for a permit for a client of `listener`.
     pub(crate) async fn take(shared: &Arc<Shared>, listener: IpAddr) -> Self {
         let permits = &shared.permits;
@@ -83,7 +83,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for Admission {
     fn drop(&mut self) {
         let permits = &self.0.permits;
         let taken = permits.taken.fetch_sub(1, Ordering::Relaxed) - 1;
@@ -150,7 +150,7 @@ mod tests {
         let (balancer, _task) = Balancer::new(DESCRIPTORS);
         let take = |listener: &str| {
             let listener = listener.parse().expect("an address");
-            let taking = Permit::take(&balancer.shared, listener);
+            let taking = Admission::take(&balancer.shared, listener);
             timeout(Duration::from_millis(50), taking)
         };
         let mut remote = Vec::new();

@@ -1,4 +1,6 @@
 //! Selects the backend for the next connection. Does no I/O and reads no clock; the only state is the round-robin position.
+//!
+//! Skipping a backend is the automatic action `drain-backend`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

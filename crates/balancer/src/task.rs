@@ -20,7 +20,7 @@ use crate::config::{BalancerConfig, HealthConfig, NodeCheck, Scheme};
 use crate::connection::{self, Accepted};
 use crate::error::BalancerError;
 use crate::listener::{accept_one, listen};
-use crate::permits::Permit;
+use crate::permits::Admission;
 use crate::tls::client_config;
 use crate::worker::Worker;
 
@@ -198,7 +198,7 @@ impl BalancerTask {
         // Backends come before listeners, so that the first client can be served.
         self.reconcile_backends(wanted);
         self.listen(wanted, running);
-        Permit::recount(&self.shared);
+        Admission::recount(&self.shared);
         let addresses = wanted.backends.iter().map(|b| b.address).collect();
         let checked = Some((
             wanted.health.clone(),
@@ -327,7 +327,7 @@ async fn accept(
                     listener: address,
                     cut: cuts.subscribe(),
                 };
-                let permit = Permit::take(&shared, address.ip()).await;
+                let permit = Admission::take(&shared, address.ip()).await;
                 let worker = workers[here].or_lighter(&workers);
                 let client =
                     connection::serve(shared.clone(), accepted, permit, worker.track_client());

@@ -310,13 +310,33 @@ impl<'a> Downloads<'a> {
     fn wait(&self, url: &str, idle: &mut u32, reason: String) -> Result<(), BundleError> {
         *idle += 1;
         if *idle >= self.backoff.attempts {
+            let redirect = self
+                .redirected_to(url)
+                .map(|host| format!("; the download is redirected to {host}"));
             return Err(BundleError::Download {
                 url: url.to_owned(),
-                reason,
+                reason: reason + &redirect.unwrap_or_default(),
             });
         }
         std::thread::sleep(self.backoff.pause * 2u32.saturating_pow(*idle - 1));
         Ok(())
+    }
+
+    /// The host to which `url` redirects. A firewall must admit it too, and the client's errors do not name it.
+    fn redirected_to(&self, url: &str) -> Option<String> {
+        let request = self.agent.get(url).config().max_redirects(0).build();
+        let response = request
+            .call()
+            .ok()
+            .filter(|it| it.status().is_redirection())?;
+        let target: ureq::http::Uri = response
+            .headers()
+            .get("location")?
+            .to_str()
+            .ok()?
+            .parse()
+            .ok()?;
+        Some(target.host()?.to_owned())
     }
 }
 

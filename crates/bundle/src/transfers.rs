@@ -19,16 +19,21 @@ impl Transfers {
         let earlier = entries.iter().take_while(|(name, _)| *name != binary);
         let done = earlier.map(|(_, entry)| entry.size).sum::<u64>() + offset;
         let total = entries.values().map(|entry| entry.size).sum();
-        self.reach(staging.digest(), done, total)
+        let kind = if staging.manifest().is_for_nodes() {
+            "node bundle"
+        } else {
+            "bundle"
+        };
+        self.reach(kind, staging.digest(), done, total)
     }
 
-    fn reach(&mut self, digest: &str, done: u64, total: u64) -> bool {
+    fn reach(&mut self, kind: &str, digest: &str, done: u64, total: u64) -> bool {
         let furthest = self.furthest.entry(digest.to_owned()).or_default();
         if done <= *furthest {
             return false;
         }
         *furthest = done;
-        self.text = format!("fetching the bundle: {} of {} MiB", done >> 20, total >> 20);
+        self.text = format!("fetching the {kind}: {} of {} MiB", done >> 20, total >> 20);
         true
     }
 
@@ -54,18 +59,18 @@ mod tests {
     fn a_download_that_starts_over_makes_no_progress_until_it_gets_further() {
         let (mut transfers, mut shown) = (Transfers::default(), String::new());
         assert_eq!(transfers.since(&mut shown), None);
-        assert!(transfers.reach("a", 5 << 20, 9 << 20));
+        assert!(transfers.reach("bundle", "a", 5 << 20, 9 << 20));
         let text = transfers.since(&mut shown).unwrap();
         assert_eq!(text, "fetching the bundle: 5 of 9 MiB");
         for mib in 1..=5 {
-            assert!(!transfers.reach("a", mib << 20, 9 << 20));
+            assert!(!transfers.reach("bundle", "a", mib << 20, 9 << 20));
             assert_eq!(transfers.since(&mut shown), None);
         }
         for (digest, mib) in [("a", 6), ("b", 1)] {
-            assert!(transfers.reach(digest, mib << 20, 9 << 20));
+            assert!(transfers.reach("bundle", digest, mib << 20, 9 << 20));
             assert!(transfers.since(&mut shown).is_some());
         }
         transfers.finish();
-        assert!(transfers.reach("a", 1 << 20, 9 << 20));
+        assert!(transfers.reach("bundle", "a", 1 << 20, 9 << 20));
     }
 }

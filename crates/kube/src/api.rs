@@ -175,6 +175,40 @@ impl Api {
         self.write(Method::POST, path, &lease).await
     }
 
+    /// The first few admission webhooks whose rules match [`Self::try_write`], each with its configuration. Selectors are ignored.
+    pub async fn webhooks_of_writes(&self) -> Vec<String> {
+        const NAMED_MAX: usize = 5;
+        fn items(array: &Value) -> impl Iterator<Item = &Value> {
+            array.as_array().into_iter().flatten()
+        }
+        let has = |list: &Value, wanted: &str| {
+            items(list).any(|it| it == wanted || it == "*" || it == "*/*")
+        };
+        let matches = |rule: &Value| {
+            has(&rule["operations"], "CREATE")
+                && has(&rule["apiGroups"], "coordination.k8s.io")
+                && has(&rule["resources"], "leases")
+        };
+        let mut names = Vec::new();
+        for kind in [
+            "mutatingwebhookconfigurations",
+            "validatingwebhookconfigurations",
+        ] {
+            let listed = self
+                .get(&format!("/apis/admissionregistration.k8s.io/v1/{kind}"))
+                .await;
+            for owner in items(&listed.unwrap_or_default()["items"]) {
+                let called =
+                    items(&owner["webhooks"]).filter(|hook| items(&hook["rules"]).any(matches));
+                names.extend(called.map(|hook| {
+                    format!("{} of {kind} {}", hook["name"], owner["metadata"]["name"])
+                }));
+            }
+        }
+        names.truncate(NAMED_MAX);
+        names
+    }
+
     /// POST, PUT or DELETE with a JSON body.
     pub(crate) async fn write(
         &self,

@@ -28,7 +28,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use khactl_sys::capture::Capture;
-use khactl_sys::realtime::{Permit, fifo_thread};
+use khactl_sys::realtime::{Privilege, fifo_thread};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 pub use answers::{Answers, Overlap, Span};
@@ -56,7 +56,7 @@ const FRAME_LEN: usize = 128;
 pub struct Oracle {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
-    realtime: Permit,
+    realtime: Privilege,
     observer: Observer,
 }
 
@@ -76,7 +76,7 @@ impl Oracle {
         let mut oracle = Self {
             shared: Arc::new(Shared::default()),
             threads: Vec::new(),
-            realtime: Permit::Granted,
+            realtime: Privilege::Granted,
             observer,
         };
         oracle.start_capture(&lab.switch().netns_file(), vips)?;
@@ -94,7 +94,7 @@ impl Oracle {
     }
 
     /// Whether its threads are real-time.
-    pub fn realtime(&self) -> &Permit {
+    pub fn realtime(&self) -> &Privilege {
         &self.realtime
     }
 

@@ -9,12 +9,15 @@ mod overview;
 mod pause;
 mod table;
 
-use crate::spec::{ImpairedHosts, LostNodes, ValidSpec};
+use crate::spec::{ClusterSpec, ImpairedHosts, LostNodes};
 
-pub use gate::{Gate, HeldBack, Permit, Refusal};
+pub use gate::{Gate, Gatekeeper, HeldBack, Mandate, Permit, Refusal};
 pub use overview::{ActionState, HostState, Overview};
 pub use pause::{PAUSE_MAX_MS, Pause};
 pub use table::Action;
+
+/// The feature level from which khactl acts on impaired hosts and lost nodes.
+pub const FAILOVER_LEVEL: u32 = 3;
 
 /// What an action costs, and so what evidence it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +40,14 @@ pub enum InPause {
     Continues,
 }
 
+/// Whether an action asks the gate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Needs {
+    Permit,
+    /// It runs where there is no gate, such as in khavip, or nothing may hold it back. It continues in a pause.
+    NoPermit,
+}
+
 /// The setting of the spec that turns an action off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Switch {
@@ -47,6 +58,38 @@ pub enum Switch {
     Fencing,
     Failback,
     EarlyElection,
+}
+
+impl Switch {
+    const ALL: [Self; 6] = [
+        Self::ImpairedHosts,
+        Self::LostNodes,
+        Self::Repair,
+        Self::Fencing,
+        Self::Failback,
+        Self::EarlyElection,
+    ];
+
+    /// Whether the spec and the cluster's feature level allow the actions of this switch.
+    pub fn is_on(self, spec: &ClusterSpec, level: u32) -> bool {
+        let failover = &spec.failover;
+        match self {
+            Self::None => true,
+            Self::ImpairedHosts => {
+                level >= FAILOVER_LEVEL && failover.impaired_hosts == ImpairedHosts::Avoid
+            }
+            Self::LostNodes => {
+                level >= FAILOVER_LEVEL && failover.lost_nodes == LostNodes::Withdraw
+            }
+            Self::Repair => level > 0 && spec.repair.automatic,
+            Self::Fencing => {
+                let nodes = spec.nodes.as_ref();
+                Self::LostNodes.is_on(spec, level) && nodes.is_some_and(|it| it.fencing.is_some())
+            }
+            Self::Failback => spec.vip.failback,
+            Self::EarlyElection => failover.early_election != Some(false),
+        }
+    }
 }
 
 /// How often one host may take an action on one subject. Times are seconds.
@@ -67,6 +110,7 @@ pub enum Limit {
 pub struct Rule {
     pub name: &'static str,
     pub class: Class,
+    pub needs: Needs,
     pub in_pause: InPause,
     pub switch: Switch,
     pub limit: Limit,
@@ -83,30 +127,11 @@ pub struct Policy {
 }
 
 impl Policy {
-    pub fn new(spec: &ValidSpec, is_paused: bool) -> Self {
-        let withdraws = spec.failover.lost_nodes == LostNodes::Withdraw;
-        let fences = spec
-            .nodes
-            .as_ref()
-            .is_some_and(|nodes| nodes.fencing.is_some());
-        let switches = [
-            (
-                Switch::ImpairedHosts,
-                spec.failover.impaired_hosts == ImpairedHosts::Avoid,
-            ),
-            (Switch::LostNodes, withdraws),
-            (Switch::Repair, spec.repair.automatic),
-            (Switch::Fencing, withdraws && fences),
-            (Switch::Failback, spec.vip.failback),
-            (
-                Switch::EarlyElection,
-                spec.failover.early_election != Some(false),
-            ),
-        ];
-        let off = switches.into_iter().filter(|(_, is_on)| !is_on);
+    pub fn new(spec: &ClusterSpec, level: u32, is_paused: bool) -> Self {
+        let switches = Switch::ALL.into_iter();
         Self {
             is_paused,
-            off: off.map(|(switch, _)| switch).collect(),
+            off: switches.filter(|one| !one.is_on(spec, level)).collect(),
         }
     }
 

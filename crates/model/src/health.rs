@@ -12,6 +12,8 @@ pub struct Observation {
     pub host_id: u64,
     /// Tells two observations of one host apart. Only that host's clock can interpret it.
     pub made_ms: u64,
+    /// Its wall clock at that moment, in milliseconds since the Unix epoch. An older agent does not send it.
+    pub wall_ms: Option<i64>,
     pub up: Uptimes,
     /// By the peer's host ID. The agents' port of a peer with an older agent is not measured.
     pub links: BTreeMap<u64, LinkFact>,

@@ -12,7 +12,9 @@ pub const LAB_KUBERNETES: &str = "v1.34.3";
 pub const DEFAULT_ETCD: &str = ETCD_3_6;
 /// `spec.addons.coredns.minVersion` of a new spec. kubeadm's tags lack its security fixes.
 pub const DEFAULT_COREDNS: &str = "v1.14.7";
-/// The first minor version of Kubernetes for which khactl recommends [`DEFAULT_COREDNS`].
+/// `spec.addons.metricsServer.minVersion` of a new spec. Older releases have critical vulnerabilities.
+pub const DEFAULT_METRICS_SERVER: &str = "v0.9.0";
+/// The first minor version of Kubernetes for which khactl recommends [`DEFAULT_COREDNS`] and [`DEFAULT_METRICS_SERVER`].
 pub const DEFAULT_COREDNS_SINCE: u16 = 34;
 
 const ETCD_3_5: &str = "3.5.36";
@@ -20,6 +22,8 @@ const ETCD_3_6: &str = "3.6.17";
 const CGROUP_V2: Option<&str> = Some(
     "need cgroup v2 unless failCgroupV1 is false, and their support for containerd 1.x is deprecated",
 );
+const CONTAINERD_2: Option<&str> =
+    Some("need cgroup v2 unless failCgroupV1 is false, and containerd 2");
 
 /// A minor version of Kubernetes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +49,7 @@ pub struct Minor {
 
 /// Oldest first, without gaps.
 #[rustfmt::skip]
-pub const KUBERNETES: [Minor; 18] = [
+pub const KUBERNETES: [Minor; 19] = [
     Minor { number: 20, patch: 15, end_of_life: "2022-02-28", etcd: ETCD_3_5, coredns: "v1.8.0",  pause: "3.2",    kubeadm_api: "v1beta2", nodes: None,      tested: true },
     Minor { number: 21, patch: 14, end_of_life: "2022-06-28", etcd: ETCD_3_5, coredns: "v1.8.0",  pause: "3.4.1",  kubeadm_api: "v1beta2", nodes: None,      tested: false },
     Minor { number: 22, patch: 17, end_of_life: "2022-10-28", etcd: ETCD_3_5, coredns: "v1.8.4",  pause: "3.5",    kubeadm_api: "v1beta3", nodes: None,      tested: false },
@@ -64,10 +68,12 @@ pub const KUBERNETES: [Minor; 18] = [
     Minor { number: 35, patch: 11, end_of_life: "2027-02-28", etcd: ETCD_3_6, coredns: "v1.13.1", pause: "3.10.1", kubeadm_api: "v1beta4", nodes: CGROUP_V2, tested: false },
     Minor { number: 36, patch: 7,  end_of_life: "2027-06-28", etcd: ETCD_3_6, coredns: "v1.14.2", pause: "3.10.2", kubeadm_api: "v1beta4", nodes: CGROUP_V2, tested: false },
     Minor { number: 37, patch: 3,  end_of_life: "2027-10-28", etcd: ETCD_3_6, coredns: "v1.14.6", pause: "3.10.2", kubeadm_api: "v1beta4", nodes: CGROUP_V2, tested: false },
+    Minor { number: 38, patch: 0,  end_of_life: "2028-02-28", etcd: ETCD_3_6, coredns: "v1.14.6", pause: "3.10.2", kubeadm_api: "v1beta4", nodes: CONTAINERD_2, tested: false },
 ];
 
-/// What `--kubernetes stable` means.
 pub const NEWEST: Minor = KUBERNETES[KUBERNETES.len() - 1];
+/// What `--kubernetes stable` means. The row after it rests on upstream's announcements.
+pub const STABLE_MINOR: u16 = 37;
 
 impl Minor {
     /// The version's row, or the nearest one if it has none.

@@ -52,6 +52,11 @@ pub enum DialError {
         "connect to {address}: the server does not use TLS; check that this is khad's port (9443)"
     )]
     NotTls { address: SocketAddr },
+    /// The server accepted the connection, and closed it without an answer.
+    #[error(
+        "connect to {address}: the server closed the connection; khad may be restarting there, or this is not its port (9443)"
+    )]
+    Closed { address: SocketAddr },
     /// The CA does not match the pin.
     #[error(
         "connect to {address}: the server's CA does not match the token; create a new token on the intended cluster, and \
@@ -148,7 +153,7 @@ fn connect_error(address: SocketAddr, source: io::Error) -> DialError {
 
 fn handshake_error(address: SocketAddr, source: io::Error) -> DialError {
     if source.kind() == io::ErrorKind::UnexpectedEof {
-        return DialError::NotTls { address };
+        return DialError::Closed { address };
     }
     let tls = source
         .get_ref()

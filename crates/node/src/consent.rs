@@ -1,5 +1,7 @@
 //! Keeps the kubelet of a booted node from starting until the node knows that it is not fenced. Otherwise it could start Pods that
 //! already run elsewhere.
+//!
+//! This is the automatic action `hold-kubelet`.
 
 use std::sync::Arc;
 use std::time::Duration;

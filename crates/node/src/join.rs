@@ -8,6 +8,7 @@ use khactl_errors::codes;
 use khactl_host::network;
 use khactl_model::nodes::{Desired, NODE_TOKEN_PREFIX, NodeReport};
 use khactl_pki::JoinToken;
+use khactl_proto::v1::finding::Level;
 use khactl_proto::v1::node_service_client::NodeServiceClient;
 use khactl_proto::v1::progress::State;
 use khactl_proto::v1::{EnrolNodeRequest, JoinClusterRequest, Progress};
@@ -170,7 +171,15 @@ async fn enrol(
     };
     let offered = parse_desired(&call(client.enrol(request.clone())).await?.desired_json)?;
     check_available(node, &name, &offered)?;
-    preflight::refuse_blocking(&preflight::run(&node.config, Some(&offered)).await)?;
+    let findings = preflight::run(&node.config, Some(&offered)).await;
+    preflight::refuse_blocking(&findings)?;
+    for found in findings
+        .iter()
+        .filter(|found| found.level() == Level::Warning)
+    {
+        let text = format!("{} ({}); {}", found.finding, found.code, found.cure);
+        show(steps, "check", State::Warning, &text).await;
+    }
     show(steps, "check", State::Finished, "").await;
 
     show(steps, "enrol", State::Started, "").await;

@@ -1,9 +1,9 @@
 //! Checks whether this host can be a node, and changes nothing.
 
-use std::net::IpAddr;
-
 use khactl_errors::codes;
 use khactl_model::nodes::{Desired, NodeConfig, VXLAN_PORT};
+use khactl_model::status::Problem;
+use khactl_overlay::overlaps;
 use khactl_proto::v1::Finding;
 use khactl_proto::v1::finding::Level;
 use serde_json::Value;
@@ -25,6 +25,7 @@ pub(crate) async fn run(config: &Config, desired: Option<&Desired>) -> Vec<Findi
     if desired.and_then(|desired| desired.config.as_ref()?.standard_paths()) == Some(true) {
         findings.push(present_drop_ins(config));
     }
+    findings.extend(desired.into_iter().flat_map(ranges));
     let mut missing = Vec::new();
     for module in settings::unloaded_modules(config, pods, builtin) {
         if tool::run("modprobe", &["--dry-run", module]).await.is_err() {
@@ -55,6 +56,50 @@ pub(crate) async fn run(config: &Config, desired: Option<&Desired>) -> Vec<Findi
         }
     }
     findings
+}
+
+/// The cluster's ranges cannot change any more, so only a host that would resolve no name is refused. khad compares a member's
+/// ranges itself, and sends no Service range.
+fn ranges(desired: &Desired) -> Vec<Finding> {
+    if desired.service_cidrs.is_empty() {
+        return Vec::new();
+    }
+    let problems =
+        overlaps::with_cluster(&desired.pod_cidrs, &desired.service_cidrs).unwrap_or_default();
+    let blocks = overlaps::hide_every_name_server(&problems);
+    let describe = |problem: Problem| {
+        let mut found = finding("ranges", &problem.code, &[problem.text], &problem.advice);
+        if !blocks {
+            found.set_level(Level::Warning);
+        }
+        found
+    };
+    problems.into_iter().map(describe).collect()
+}
+
+/// What was worth a warning at the join, or has become so, for the status.
+pub(crate) fn advisories(config: &Config, desired: &Desired) -> Vec<Problem> {
+    let mut all =
+        overlaps::with_cluster(&desired.pod_cidrs, &desired.service_cidrs).unwrap_or_default();
+    if desired.network.is_some() {
+        all.extend(overlaps::with_pod_network(&desired.pod_cidrs).unwrap_or_default());
+    }
+    let found = desired
+        .config
+        .as_ref()
+        .map(|wanted| resolver(config, Some(wanted)));
+    all.extend(
+        found
+            .filter(|found| found.level() != Level::Ok)
+            .map(|found| Problem {
+                code: found.code,
+                host: String::new(),
+                subject: String::new(),
+                text: found.finding,
+                advice: found.cure,
+            }),
+    );
+    all
 }
 
 pub(crate) fn for_kubelet(config: &Config, desired: Option<&Desired>) -> Vec<Finding> {
@@ -96,7 +141,7 @@ pub(crate) fn for_kubelet(config: &Config, desired: Option<&Desired>) -> Vec<Fin
             "runtime",
             codes::NODE_HOST_OCCUPIED,
             &other_installations(config),
-            "stop and disable the other kubelet or containerd; on a kubeadm node, drain it and run `kubeadm reset`",
+            "stop and disable the other kubelet or containerd, and Docker, which starts containerd; then remove any files named here; on a kubeadm node, drain it and run `kubeadm reset` first",
         ),
         resolver(config, wanted),
     ]
@@ -108,10 +153,9 @@ fn resolver(config: &Config, wanted: Option<&NodeConfig>) -> Finding {
         .and_then(|wanted| wanted.kubelet.get("resolvConf")?.as_str())
         .filter(|path| !path.is_empty())
         .unwrap_or_else(|| Platform::detect(config).resolv_conf());
-    let loopback: Vec<String> = tool::text(config.host(path.trim_start_matches('/')))
-        .lines()
-        .filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next())
-        .filter(|text| text.parse::<IpAddr>().is_ok_and(|one| one.is_loopback()))
+    let text = tool::text(config.host(path.trim_start_matches('/')));
+    let loopback: Vec<String> = overlaps::listed_name_servers(&text)
+        .filter(std::net::IpAddr::is_loopback)
         .map(|address| format!("{path} names {address}, so CoreDNS would exit on this node"))
         .collect();
     let mut found = finding(

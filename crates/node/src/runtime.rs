@@ -21,7 +21,7 @@ use khactl_model::facts::Problem;
 use khactl_model::nodes::{Desired, EVENTS_MAX};
 use khactl_overlay::{Health, Network};
 use khactl_plan::node_host::{
-    Daemon, Facts, History, Permits, Plan, START_TIMEOUT_MS, Selection, plan_node,
+    Daemon, Effect, Facts, History, Permits, Plan, START_TIMEOUT_MS, Selection, plan_node,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -29,7 +29,7 @@ use tokio::task::JoinSet;
 use crate::credentials::{self, AGENT_KEY, KUBELET_PEM};
 use crate::error::{Context, Result};
 use crate::state::Node;
-use crate::{automation, bundle, containers, link};
+use crate::{automation, bundle, containers, link, preflight};
 use observe::Observation;
 
 pub(crate) const ACTIVE: &str = "active.json";
@@ -39,6 +39,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const STARTING_INTERVAL: Duration = Duration::from_millis(200);
 /// After effects, whose result the next facts show.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
+/// Comparing the ranges reads every route of the host.
+const ADVISORIES_INTERVAL_MS: u64 = 30_000;
+/// With less free space, khanode's own files are at risk.
+const DISK_FREE_MIN: u64 = 32 << 20;
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
 
 struct Runtime {
@@ -56,6 +60,8 @@ struct Runtime {
     log_position: Option<u64>,
     /// When the host ports were last checked, and the sandboxes that lacked their rules.
     ports: Option<(u64, Vec<String>)>,
+    /// When the host's settings were last checked, and what was found.
+    advisories: Option<(u64, Vec<Problem>)>,
 }
 
 /// Starts the tasks of a joined node.
@@ -84,6 +90,7 @@ pub(crate) async fn start(node: &Arc<Node>, tasks: &mut JoinSet<()>) -> Result<(
         log_starts: BTreeMap::new(),
         log_position: None,
         ports: None,
+        advisories: None,
     };
     tasks.spawn(runtime.run(health));
     let (resets, events) = mpsc::channel(EVENTS_MAX);
@@ -134,6 +141,16 @@ impl Runtime {
         plan
     }
 
+    fn host_advisories(&mut self, desired: &Desired) -> Vec<Problem> {
+        self.advisories
+            .take_if(|(at_ms, _)| now_ms() >= *at_ms + ADVISORIES_INTERVAL_MS);
+        let config = &self.node.config;
+        let (_, found) = self
+            .advisories
+            .get_or_insert_with(|| (now_ms(), preflight::advisories(config, desired)));
+        found.clone()
+    }
+
     async fn run(mut self, mut health: watch::Receiver<Health>) {
         let node = Arc::clone(&self.node);
         let mut changes = self.processes.changes();
@@ -148,12 +165,11 @@ impl Runtime {
             // Reported before the effects, which may take minutes.
             report_selection(&node, desired, &observed, &plan);
             report_stateful_pods(&node, desired, &observed);
-            Box::pin(self.execute_all(desired, &observed, &mut plan)).await;
+            let prevented = Box::pin(self.execute_all(desired, &observed, &mut plan)).await;
             // A rebuild that another effect's failure has prevented uses no attempt.
-            if plan
-                .actions
+            if prevented
                 .iter()
-                .any(|unused| unused.permit.action() == Action::RebuildContainerd)
+                .any(|effect| matches!(effect, Effect::ResetRuntime(_)))
             {
                 self.gate = earlier_gate;
             }
@@ -166,7 +182,9 @@ impl Runtime {
             // containerd starts without a broken drop-in.
             let is_harmless = |found: &Problem| found.code == codes::NODE_HOST_DROP_IN_BROKEN;
             let waits = starting && plan.problems.iter().all(is_harmless);
+            plan.advisories.extend(self.host_advisories(desired));
             report_health(&node, desired, &plan, network, waits);
+            node.set_problems("disk", Vec::from_iter(full_disk(&node)));
             let rotated = logs::rotate(node.config.log_dir()).await;
             node.set_error("logs", rotated.context("rotate the logs").err());
 
@@ -254,6 +272,22 @@ fn report_health(node: &Node, desired: &Desired, plan: &Plan, network: Health, s
             report.keys_revision = trust.keys_revision;
         }
     });
+}
+
+/// The kubelet reports no disk pressure if it uses another file system, or has other thresholds.
+fn full_disk(node: &Node) -> Option<Problem> {
+    let directory = &node.config.data_dir;
+    let space = khactl_host::network::disk_space(directory).ok()?;
+    (space.free < DISK_FREE_MIN).then(|| Problem {
+        code: codes::NODE_HOST_DISK_FULL.to_owned(),
+        host: String::new(),
+        subject: String::new(),
+        text: format!(
+            "the disk with {} is full, so khanode may be unable to write its files",
+            directory.display()
+        ),
+        advice: "free space on that file system".to_owned(),
+    })
 }
 
 fn process_name(daemon: Daemon) -> ProcessName {

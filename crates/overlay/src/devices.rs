@@ -106,6 +106,9 @@ pub(crate) fn ensure(network: &Network, mac: Mac) -> io::Result<Devices> {
     let routes = netlink.routes(|route| route.index == index || Some(route.index) == bridge)?;
     ensure_entries(&mut netlink, network, index, &routes)
         .map_err(context("routes to other nodes"))?;
+    if let Err(error) = ensure_service_routes(&mut netlink, network, index, &routes) {
+        tracing::warn!(%error, "cannot add the route to Services, which a host without a default route needs");
+    }
     if let Some(bridge) = bridge {
         ensure_own_routes(&mut netlink, network, bridge, &routes).map_err(context(BRIDGE))?;
         attach_pods(&mut netlink, &links, bridge);
@@ -115,6 +118,26 @@ pub(crate) fn ensure(network: &Network, mac: Mac) -> io::Result<Devices> {
         vxlan: index,
         mtu,
     })
+}
+
+/// kube-proxy translates a Service's address only after the kernel has found a route to it, and a host may have no default route.
+fn ensure_service_routes(
+    netlink: &mut Netlink,
+    network: &Network,
+    index: u32,
+    present: &BTreeSet<Route>,
+) -> io::Result<()> {
+    let routes = network.service_cidrs.iter().map(|range| Route {
+        destination: *range,
+        gateway: None,
+        index,
+    });
+    // IPv6 has no table for fallbacks, so the route would take precedence over a default route.
+    let has_ipv6_default = netlink.has_ipv6_default_route()?;
+    routes
+        .filter(|route| route.destination.address().is_ipv4() || !has_ipv6_default)
+        .filter(|route| !present.contains(route))
+        .try_for_each(|route| netlink.add_fallback_route(route, network.address))
 }
 
 /// The kernel adds these routes with the bridge's addresses, but does not restore one that is deleted.

@@ -1,4 +1,5 @@
-//! The nftables table that masquerades Pods' outgoing traffic, and admits VXLAN packets only from the cluster's hosts.
+//! The nftables table that masquerades Pods' outgoing traffic, admits VXLAN packets only from the cluster's hosts, and refuses
+//! connections to Services that kube-proxy has not translated.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -32,11 +33,16 @@ impl Firewall {
     /// Replaces the table in one transaction, if it is outdated or was changed. Returns whether it was changed by something else.
     pub(crate) async fn ensure(&mut self, network: &Network) -> io::Result<bool> {
         let text = ruleset(network);
+        let wanted = text.clone() + &refusals(network);
         let changed = self.rules.is_empty() || tools::blocking(rules).await? != self.rules;
-        if changed || text != self.text {
-            tools::run("nft", "-f -", &text).await?;
+        if changed || wanted != self.text {
+            if let Err(error) = tools::run("nft", "-f -", &wanted).await {
+                // The network must also work on a kernel without nftables' reject module.
+                tools::run("nft", "-f -", &text).await?;
+                tracing::warn!(%error, "connections to Services will hang until kube-proxy has installed its rules");
+            }
             self.rules = tools::blocking(rules).await?;
-            self.text = text;
+            self.text = wanted;
         }
         Ok(changed)
     }
@@ -66,6 +72,47 @@ fn rules() -> io::Result<Vec<u8>> {
 
 fn keyword(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "ip" } else { "ip6" }
+}
+
+/// Refuses a connection that still has a Service's address after the NAT. Its retransmissions would never be translated, so it would
+/// hang until its timeout. The rest of the range is left alone if the host routes it elsewhere, because it may overlap a real network.
+fn refusals(network: &Network) -> String {
+    // A host without Pods has no kube-proxy, and may reach Services through a node.
+    let api = network
+        .config
+        .api_service
+        .filter(|_| network.runs_pods)
+        .map(|at| {
+            format!(
+                "oifname != \"lo\" {} daddr {} tcp dport {}",
+                keyword(at.ip()),
+                at.ip(),
+                at.port()
+            )
+        });
+    let ranges = network.service_cidrs.iter();
+    let unrouted = ranges.map(|range| {
+        format!(
+            "oifname \"{VXLAN}\" {} daddr {range}",
+            keyword(range.address())
+        )
+    });
+    let rules: Vec<String> = api
+        .into_iter()
+        .chain(unrouted)
+        .map(|packets| format!("    {packets} reject\n"))
+        .collect();
+    let chain = |hook: &str| {
+        format!(
+            "  chain services-{hook} {{\n    type filter hook {hook} priority 10;\n{}  }}\n",
+            rules.concat()
+        )
+    };
+    format!(
+        "table inet {TABLE} {{\n{}{}}}\n",
+        chain("output"),
+        chain("forward")
+    )
 }
 
 /// The forward chain keeps Pods from sending VXLAN packets, to which masquerading would give a peer's address.

@@ -12,6 +12,7 @@ mod iptables;
 pub mod kernel_probe;
 mod layout;
 mod netlink;
+pub mod overlaps;
 mod paths;
 mod pod_links;
 mod policy_rules;

@@ -26,7 +26,12 @@ const IFLA_VXLAN_PORT: u16 = 15;
 const IFLA_VXLAN_LOCAL6: u16 = 17;
 const IFLA_VXLAN_UDP_CSUM: u16 = 18;
 
+const RT_TABLE_DEFAULT: u8 = 253;
 const RT_TABLE_MAIN: u8 = 254;
+const RTA_PRIORITY: u16 = 6;
+const RTA_PREFSRC: u16 = 7;
+/// Higher than the metrics that network managers assign.
+const FALLBACK_METRIC: u32 = 65_000;
 const RTPROT_STATIC: u8 = 4;
 const RT_SCOPE_LINK: u8 = 253;
 const RTN_UNICAST: u8 = 1;
@@ -205,7 +210,7 @@ impl Netlink {
         self.0.execute(&request)
     }
 
-    /// The routes of the main table that `keep` selects, except default routes.
+    /// The routes of the main and the default table that `keep` selects, except default routes.
     pub(crate) fn routes(&mut self, keep: impl Fn(&Route) -> bool) -> io::Result<BTreeSet<Route>> {
         let found = list(&mut self.0, RTM_NEWROUTE, &[0; 12], |header, attributes| {
             let (prefix, table) = (header[1], header[4]);
@@ -216,7 +221,8 @@ impl Netlink {
                 gateway: find_address(attributes, RTA_GATEWAY),
                 index: find_u32(attributes, RTA_OIF).unwrap_or(0),
             };
-            (table == RT_TABLE_MAIN && !cached && keep(&route)).then_some(route)
+            ([RT_TABLE_MAIN, RT_TABLE_DEFAULT].contains(&table) && !cached && keep(&route))
+                .then_some(route)
         })?;
         Ok(found.into_iter().collect())
     }
@@ -244,6 +250,39 @@ impl Netlink {
         request.attribute(RTA_OIF, &route.index.to_ne_bytes());
         if let Some(gateway) = route.gateway {
             request.attribute(RTA_GATEWAY, &octets(gateway));
+        }
+        self.0.execute(&request)
+    }
+
+    pub(crate) fn has_ipv6_default_route(&mut self) -> io::Result<bool> {
+        let ipv6 = family(std::net::Ipv6Addr::UNSPECIFIED.into());
+        let found = list(&mut self.0, RTM_NEWROUTE, &[0; 12], |header, _| {
+            let key = [header[0], header[1], header[4], header[7]];
+            (key == [ipv6, 0, RT_TABLE_MAIN, RTN_UNICAST]).then_some(())
+        })?;
+        Ok(!found.is_empty())
+    }
+
+    /// Adds a route that replaces no other. IPv4 reads the default table only if the main one has no route, not even a default route.
+    /// IPv6 has no such table, so there it only yields to another route to the same range.
+    pub(crate) fn add_fallback_route(&mut self, route: Route, source: IpAddr) -> io::Result<()> {
+        let destination = route.destination.address();
+        let table = if destination.is_ipv4() {
+            RT_TABLE_DEFAULT
+        } else {
+            RT_TABLE_MAIN
+        };
+        let header = [
+            [family(destination), route.destination.prefix(), 0, 0],
+            [table, RTPROT_STATIC, RT_SCOPE_LINK, RTN_UNICAST],
+            [0; 4],
+        ];
+        let mut request = begin(RTM_NEWROUTE, Change::Set, &header);
+        request.attribute(RTA_DST, &octets(destination));
+        request.attribute(RTA_OIF, &route.index.to_ne_bytes());
+        request.attribute(RTA_PRIORITY, &FALLBACK_METRIC.to_ne_bytes());
+        if source.is_ipv4() == destination.is_ipv4() {
+            request.attribute(RTA_PREFSRC, &octets(source));
         }
         self.0.execute(&request)
     }

@@ -1,4 +1,6 @@
 //! The loop that sets up the network, and repairs it after a network restart or a firewall reload.
+//!
+//! A repair belongs to the automatic action `correct-drift`.
 
 use std::io;
 use std::time::Duration;

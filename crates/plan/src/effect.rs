@@ -1,5 +1,6 @@
 //! The actions that a plan can request. An executor performs them without making decisions. Each one is idempotent.
 
+use khactl_model::automation::{Mandate, Permit};
 use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::FencedComponent;
@@ -53,9 +54,11 @@ pub enum Effect {
         name: ComponentName,
         pid: u32,
         grace_ms: u64,
-        /// Why the process is considered hung, for operators.
-        why: String,
+        /// Its evidence says why the process is considered hung.
+        permit: Permit,
     },
+    /// Stop a khavip of another version gracefully. The next plan starts the installed one.
+    ReplaceKhavip { grace_ms: u64, permit: Permit },
     /// Set etcd's data aside and put that of another generation in its place: restored, set aside earlier, or none.
     SwitchEtcdData {
         /// The generation to use.
@@ -70,6 +73,8 @@ pub enum Effect {
     PushVipConfig(Box<VipConfig>),
     /// Append a command to the Raft log.
     Propose(Command),
+    /// Leader: append a command that begins something which no operator has asked for.
+    ProposeAutomatic(Command, Permit),
     /// Leader: make a host a Raft learner.
     RaftAddLearner { host_id: u64 },
     /// Leader: make a caught-up Raft learner a voter.
@@ -80,6 +85,7 @@ pub enum Effect {
     RaftTransfer {
         /// The id of the host that is to lead.
         host_id: u64,
+        mandate: Mandate,
     },
     /// Leader: take a host's member out of etcd.
     EtcdRemove {
@@ -105,11 +111,13 @@ pub enum Effect {
         leader_url: String,
         /// etcd's id of the member that is to lead.
         member_id: u64,
+        mandate: Mandate,
     },
     /// Leader: disarm etcd's alarms of one kind.
     EtcdDisarm {
         /// `NOSPACE` or `CORRUPT`.
         kind: &'static str,
+        permit: Permit,
     },
 }
 
@@ -119,6 +127,21 @@ impl Effect {
         match self {
             Self::EnsureProcess(process) => Some(process.name),
             Self::StopProcess { name, .. } | Self::StopHung { name, .. } => Some(*name),
+            Self::ReplaceKhavip { .. } => Some(ComponentName::Khavip),
+            _ => None,
+        }
+    }
+
+    /// The permit, if the effect is an automatic action.
+    pub fn permit(&self) -> Option<&Permit> {
+        match self {
+            Self::StopHung { permit, .. }
+            | Self::ReplaceKhavip { permit, .. }
+            | Self::ProposeAutomatic(_, permit)
+            | Self::EtcdDisarm { permit, .. } => Some(permit),
+            Self::RaftTransfer { mandate, .. } | Self::EtcdMoveLeader { mandate, .. } => {
+                mandate.permit()
+            }
             _ => None,
         }
     }

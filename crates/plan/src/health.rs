@@ -7,6 +7,7 @@
 //! ```
 
 mod backends;
+mod clocks;
 mod demand;
 mod fault;
 mod findings;
@@ -15,9 +16,10 @@ mod report;
 mod roles;
 mod samples;
 
+use khactl_model::automation::Switch;
 use khactl_model::health::Observation;
-use khactl_model::spec::{ImpairedHosts, ValidSpec};
-use khactl_model::state::{ClusterState, Role};
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::{ClusterState, EtcdStage, Host, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -32,10 +34,11 @@ pub use samples::Samples;
 use findings::Seen;
 use marks::{Finding, Marks};
 
-/// The feature level from which roles move automatically.
-pub const MOVES_LEVEL: u32 = 3;
 /// A host counts as absent once its observation is older. Observations are made twice a second, and each hop adds up to a second.
 pub const FRESH_MS: u64 = 3_500;
+
+/// A member must be missing for this long before khactl stops avoiding another host for its sake.
+const MISSING_MS: u64 = 2_000;
 
 /// The newest observation of each host, with its age in milliseconds.
 pub type Observations = BTreeMap<u64, (Arc<Observation>, u64)>;
@@ -51,7 +54,7 @@ pub struct Health {
     pub overloaded: BTreeMap<u64, Mark<Overload>>,
     /// The hosts that are much worse than the others.
     pub hosts: BTreeMap<u64, Mark<Cause>>,
-    /// Those of them that are avoided: at most a minority, and never the last API server.
+    /// Those of them that are avoided: at most a minority together with the dead members, and never the last API server.
     pub impaired: BTreeSet<u64>,
     /// Those that would be impaired if no host had a bad network. Another host's bad links put no doubt on the measurement of a disk
     /// or a CPU, so these too give up the VIP, the leaderships and the balancers' connections.
@@ -75,6 +78,8 @@ pub struct Assessor {
     present_since_ms: BTreeMap<u64, u64>,
     /// The peers from which nothing arrived at the last assessment.
     silent: BTreeSet<u64>,
+    /// Since when the cluster has done without each member.
+    missing_since_ms: BTreeMap<u64, u64>,
     hosts: Marks<u64, Cause>,
     overloaded: Marks<u64, Overload>,
     links: Marks<(u64, u64), LinkFault>,
@@ -120,8 +125,7 @@ impl Assessor {
         let mut health = Health {
             is_paused: false,
             overloaded: self.find_overloads(&observations, &mut hosts, now_ms),
-            acts: state.feature_level >= MOVES_LEVEL
-                && spec.failover.impaired_hosts == ImpairedHosts::Avoid,
+            acts: Switch::ImpairedHosts.is_on(spec, state.feature_level),
             hosts: self.hosts.update(hosts, now_ms),
             clients: self
                 .clients
@@ -155,11 +159,20 @@ impl Assessor {
         health
             .links
             .retain(|(a, b), _| is_member(a) && is_member(b));
-        self.impaired = self.choose_impaired(&health, state, now_ms);
+        let missing = self.confirm(&health.missing(state), now_ms);
+        self.impaired = self.choose_impaired(&health, state, &missing, now_ms);
         health.impaired.clone_from(&self.impaired);
-        self.slow = health.choose_slow(state, &self.slow);
+        self.slow = health.choose_slow(state, &self.slow, &missing);
         health.slow.clone_from(&self.slow);
         health
+    }
+
+    /// Returns the members that have been missing for long enough that a single failed probe does not explain it.
+    fn confirm(&mut self, missing: &BTreeSet<u64>, now_ms: u64) -> BTreeSet<u64> {
+        self.missing_since_ms.retain(|id, _| missing.contains(id));
+        let has_lasted =
+            |id: &u64| now_ms >= *self.missing_since_ms.entry(*id).or_insert(now_ms) + MISSING_MS;
+        missing.iter().copied().filter(has_lasted).collect()
     }
 
     /// Whether this assessor has itself confirmed that the VIP was blocked on the host, and the host has not recovered since.
@@ -203,8 +216,14 @@ impl Assessor {
 
     /// If too many hosts look bad, those whose fault has ended are let go. If that is not enough, the measurement is in doubt, and
     /// nothing changes.
-    fn choose_impaired(&self, health: &Health, state: &ClusterState, now_ms: u64) -> BTreeSet<u64> {
-        let can_spare = |hosts: &BTreeSet<u64>| health.can_spare(state, hosts);
+    fn choose_impaired(
+        &self,
+        health: &Health,
+        state: &ClusterState,
+        missing: &BTreeSet<u64>,
+        now_ms: u64,
+    ) -> BTreeSet<u64> {
+        let can_spare = |hosts: &BTreeSet<u64>| health.can_spare(state, hosts, missing);
         let marked: BTreeSet<u64> = health.hosts.keys().copied().collect();
         let recent = &self.hosts.recent(now_ms) & &marked;
         let before = &self.impaired & &marked;
@@ -241,19 +260,49 @@ impl Health {
         &NONE
     }
 
-    /// Whether the hosts are a minority, and another one runs an API server.
-    fn can_spare(&self, state: &ClusterState, hosts: &BTreeSet<u64>) -> bool {
+    /// The members that the cluster already does without, because they are dead or their etcd does not answer.
+    fn missing(&self, state: &ClusterState) -> BTreeSet<u64> {
+        let is_missing = |host: &&Host| {
+            let is_voter = host.etcd.stage == EtcdStage::Voter;
+            let lacks_etcd = self
+                .observation(host.id)
+                .is_some_and(|found| found.etcd.is_none());
+            (is_voter && lacks_etcd)
+                || ((is_voter || !state.runs_etcd()) && !self.is_heard(host.id))
+        };
+        state
+            .hosts
+            .values()
+            .filter(is_missing)
+            .map(|host| host.id)
+            .collect()
+    }
+
+    /// Whether the hosts are a minority even together with the missing members, and another host runs an API server. Otherwise every
+    /// write needs one of them, and avoiding them would only reduce the capacity.
+    fn can_spare(
+        &self,
+        state: &ClusterState,
+        hosts: &BTreeSet<u64>,
+        missing: &BTreeSet<u64>,
+    ) -> bool {
         let minority = state.hosts.len().saturating_sub(1) / 2;
         let observations = self.observations.iter();
         let servers: BTreeSet<u64> = observations
             .filter(|(_, (found, _))| found.runs_api)
             .map(|(id, _)| *id)
             .collect();
-        hosts.len() <= minority && (servers.is_empty() || !servers.is_subset(hosts))
+        hosts.union(missing).count() <= minority
+            && (servers.is_empty() || !servers.is_subset(hosts))
     }
 
     /// None, unless a host without any fault runs an API server. An unconfirmed finding keeps new hosts out, but lets none go.
-    fn choose_slow(&self, state: &ClusterState, before: &BTreeSet<u64>) -> BTreeSet<u64> {
+    fn choose_slow(
+        &self,
+        state: &ClusterState,
+        before: &BTreeSet<u64>,
+        missing: &BTreeSet<u64>,
+    ) -> BTreeSet<u64> {
         let marks = self.hosts.iter();
         let slow: BTreeSet<u64> = marks
             .filter(|(_, mark)| !matches!(mark.fault, Cause::Network(_)))
@@ -262,9 +311,9 @@ impl Health {
         let mut hosts = self.observations.iter();
         let has_better =
             hosts.any(|(id, (found, _))| found.runs_api && !self.hosts.contains_key(id));
-        if !has_better || !self.can_spare(state, &slow) {
+        if !has_better || !self.can_spare(state, &slow, missing) {
             BTreeSet::new()
-        } else if self.can_spare(state, &(&slow | &self.pending_hosts)) {
+        } else if self.can_spare(state, &(&slow | &self.pending_hosts), missing) {
             slow
         } else {
             &slow & before

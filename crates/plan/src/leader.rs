@@ -1,7 +1,7 @@
 //! The leader's plan: the next step of an operation or a membership change, by priority, and the cluster's problems.
 
 use khactl_errors::codes;
-use khactl_model::automation::Policy;
+use khactl_model::automation::Permit;
 use khactl_model::spec::Mode;
 use khactl_model::status::Problem;
 
@@ -12,15 +12,9 @@ use crate::cluster::{agreement, alarms, witness};
 use crate::host::component::{Plan, Status};
 use crate::operation;
 
-/// Plans the next step of an operation or a membership change. Only the leader executes it.
-/// It applies the switches and the pause, but not the limits of a gate.
-pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
-    let policy = Policy::new(cx.spec, cx.health.is_paused);
-    plan_cluster_gated(cx, |intent| policy.refusal(intent.action).is_none())
-}
-
-/// Like [`plan_cluster`], but skips the automatic steps that `admits` refuses. A step that it admits becomes the plan's only effect.
-pub fn plan_cluster_gated(cx: &ClusterCx<'_>, mut admits: impl FnMut(&Intent) -> bool) -> Plan {
+/// Plans the next step of an operation or a membership change. Only the leader executes it. An automatic step is skipped unless
+/// `ask` returns the gate's permit, and then becomes the plan's only effect.
+pub fn plan_cluster(cx: &ClusterCx<'_>, mut ask: impl FnMut(&Intent) -> Option<Permit>) -> Plan {
     // Removals precede joins, because a dead etcd member blocks new ones. The lease precedes etcd, because its change is one quick log
     // entry, while an etcd learner may take long to catch up.
     let mut stages = vec![operation::restore(cx), operation::repair(cx)];
@@ -50,26 +44,25 @@ pub fn plan_cluster_gated(cx: &ClusterCx<'_>, mut admits: impl FnMut(&Intent) ->
     // A waiting stage does not block later ones. For example, a host that is down while it joins Raft must not delay the next host's
     // etcd member.
     for stage in stages {
-        if let Step::Automatic(_, _, intent) = &stage
-            && !admits(intent)
-        {
-            continue;
-        }
-        match stage {
-            Step::Do(effect, why) | Step::Automatic(effect, why, _) => {
-                plan.effects.push(effect);
-                plan.status = Status::starting(why);
-                plan.wake = None;
-                return plan;
-            }
+        let (effect, what) = match stage {
+            Step::Do(effect, what) => (effect, what),
+            Step::Automatic(build, what, intent) => match ask(&intent) {
+                Some(permit) => (build(permit), what),
+                None => continue,
+            },
             Step::Wait(why, wake) => {
                 if plan.status == Status::Ready {
                     plan.status = Status::waiting(why);
                 }
                 plan.wake = [plan.wake, wake].into_iter().flatten().min();
+                continue;
             }
-            Step::Passed | Step::Fail(_) => {}
-        }
+            Step::Passed | Step::Fail(_) => continue,
+        };
+        plan.effects.push(effect);
+        plan.status = Status::starting(what);
+        plan.wake = None;
+        break;
     }
     plan
 }

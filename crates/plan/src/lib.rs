@@ -41,7 +41,7 @@ pub use host::pki::{CertificateFiles, Watched, is_superseded, renewal_s, watched
 pub use host::plan::{HostPlan, plan_host};
 pub use host::probing::{ProbeKind, Probing};
 pub use host::registry::components;
-pub use leader::{plan_cluster, plan_cluster_gated};
+pub use leader::plan_cluster;
 pub use spec::change::{
     ChangeRefusal, SpecChange, allow_node_changes, changes_arguments, encryption_differs,
     refuse_two_leaders, refuse_weights_of_unknown_hosts, restarted_components, spec_changes,

@@ -12,7 +12,7 @@ mod selection;
 #[cfg(test)]
 mod tests;
 
-use khactl_model::automation::Action;
+use khactl_model::automation::{Action, Mandate, Permit};
 use khactl_model::facts::Problem;
 use khactl_model::nodes::{Desired, NodeConfig};
 
@@ -22,7 +22,7 @@ pub use extensions::{DropIn, Extensions};
 pub use facts::{Bundle, Daemon, Facts, Image, Process, ServingCertificate, Store, StoredImage};
 pub use history::History;
 pub use output::KUBELET_STATE_FILES;
-pub use permits::{Permits, Permitted};
+pub use permits::Permits;
 pub use selection::{Rejection, Selection};
 
 /// How long a process may take to pass its health check.
@@ -35,7 +35,7 @@ const RETRY_MS: u64 = 20_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// Stops the kubelet, containerd and every container.
-    StopAll,
+    StopAll(Mandate),
     /// Takes the kubelet's directory. With `check`, the host must pass preflight first.
     Claim {
         check: bool,
@@ -46,7 +46,7 @@ pub enum Effect {
     },
     /// Passes the desired network to the overlay.
     Connect,
-    Select(Box<Selection>),
+    Select(Box<Selection>, Mandate),
     /// Makes this bundle's binaries the ones that shims and containerd find.
     LinkBundle(String),
     RemoveBundle(String),
@@ -63,10 +63,10 @@ pub enum Effect {
     Start(Daemon),
     Stop(Daemon),
     /// The next plan starts it again. Its containers keep running.
-    StopHung(Daemon),
+    StopHung(Daemon, Permit),
     /// Stops everything, and deletes containerd's images and containers. It saves the images that were imported by hand, and never
     /// touches a volume.
-    ResetRuntime,
+    ResetRuntime(Mandate),
     /// Imports an image of a bundle, and pins it.
     Import {
         bundle: String,
@@ -76,9 +76,9 @@ pub enum Effect {
     ImportSaved(String),
     Unpin(String),
     /// Removes a file below the kubelet's directory, which the kubelet creates again.
-    RemoveKubeletFile(&'static str),
+    RemoveKubeletFile(&'static str, Mandate),
     /// Removes the kubelet's client certificate, so that a new one is requested.
-    DiscardCredentials,
+    DiscardCredentials(Permit),
     /// Restores the host ports of these sandboxes.
     MapPorts(Vec<String>),
 }
@@ -88,15 +88,39 @@ impl Effect {
     pub fn is_required(&self) -> bool {
         matches!(
             self,
-            Self::StopAll
+            Self::StopAll(_)
                 | Self::Claim { .. }
                 | Self::PrepareKernel { .. }
                 | Self::LinkBundle(_)
                 | Self::AddPlugins
                 | Self::Start(_)
                 | Self::Stop(_)
-                | Self::ResetRuntime
+                | Self::ResetRuntime(_)
         )
+    }
+
+    /// If the effect is an automatic action, its permit and the message of its event.
+    pub fn action(&self) -> Option<(&Permit, String)> {
+        let (permit, message) = match self {
+            Self::StopAll(mandate) => (mandate.permit()?, "restarted all Pods".into()),
+            Self::Select(_, mandate) => (
+                mandate.permit()?,
+                "returned to the previous configuration".into(),
+            ),
+            Self::StopHung(daemon, permit) => (permit, format!("restarted {daemon}")),
+            Self::ResetRuntime(mandate) => (
+                mandate.permit()?,
+                "began to rebuild containerd's state, which restarts all Pods".into(),
+            ),
+            Self::RemoveKubeletFile(file, mandate) => {
+                (mandate.permit()?, format!("deleted the kubelet's {file}"))
+            }
+            Self::DiscardCredentials(permit) => {
+                (permit, "deleted the kubelet's client certificate".into())
+            }
+            _ => return None,
+        };
+        Some((permit, message))
     }
 }
 
@@ -104,8 +128,6 @@ impl Effect {
 pub struct Plan {
     /// In the order of execution.
     pub effects: Vec<Effect>,
-    /// The automatic actions among the effects.
-    pub actions: Vec<Permitted>,
     pub problems: Vec<Problem>,
     pub advisories: Vec<Problem>,
     /// Everything that should run is healthy, or everything has stopped as it should.
@@ -146,7 +168,7 @@ pub fn plan_node(
         plan.settled =
             !facts.kubelet.is_running() && !facts.containerd.is_running() && facts.containers == 0;
         plan.effects
-            .extend((!plan.settled).then_some(Effect::StopAll));
+            .extend((!plan.settled).then_some(Effect::StopAll(Mandate::Operator)));
         return plan;
     }
     // First, so that no other fault of the node prevents it.
@@ -156,7 +178,6 @@ pub fn plan_node(
     let holds_turn = desired.switch && facts.extensions.is_incomplete();
     plan.settled = converge(&cx, &mut permits, &mut plan.effects) && !holds_turn;
     plan.problems = problems::all(&cx, permits.rebuild_refusal);
-    plan.actions = permits.granted;
     plan.advisories = extensions::advisories(&cx);
     plan.advisories.extend(problems::unimported_images(&cx));
     plan.imported = images::has_wanted(&cx);
@@ -173,14 +194,16 @@ fn converge(cx: &Cx<'_>, permits: &mut Permits<'_>, effects: &mut Vec<Effect>) -
     if next != facts.selection {
         let switches = next.config != facts.selection.config;
         let rejection = next.rejection.clone().filter(|_| switches);
-        let select = Effect::Select(Box::new(next));
-        if let Some(Rejection { process, .. }) = rejection {
-            let evidence = format!("{process} keeps failing with the new configuration");
-            let message = "returned to the previous configuration";
-            effects.extend(permits.ask(select, Action::RollBackNode, &process, &evidence, message));
-        } else {
-            effects.push(select);
-        }
+        let mandate = match rejection {
+            Some(Rejection { process, .. }) => {
+                let evidence = format!("{process} keeps failing with the new configuration");
+                permits
+                    .ask(Action::RollBackNode, &process, &evidence)
+                    .map(Mandate::Gate)
+            }
+            None => Some(Mandate::Operator),
+        };
+        effects.extend(mandate.map(|mandate| Effect::Select(Box::new(next), mandate)));
         if switches {
             return false;
         }
@@ -254,22 +277,17 @@ fn follow_ranges(cx: &Cx<'_>, permits: &mut Permits<'_>, effects: &mut Vec<Effec
         return false;
     }
     if !selection.ranges.is_empty() {
-        let (evidence, message) = ("the node's pod range has changed", "restarted all Pods");
-        let Some(stop) = permits.ask(
-            Effect::StopAll,
-            Action::RestartPods,
-            "pods",
-            evidence,
-            message,
-        ) else {
+        let evidence = "the node's pod range has changed";
+        let Some(permit) = permits.ask(Action::RestartPods, "pods", evidence) else {
             return false;
         };
-        effects.push(stop);
+        effects.push(Effect::StopAll(Mandate::Gate(permit)));
     }
-    effects.push(Effect::Select(Box::new(Selection {
+    let next = Selection {
         ranges: ranges.clone(),
         ..selection.clone()
-    })));
+    };
+    effects.push(Effect::Select(Box::new(next), Mandate::Operator));
     true
 }
 
@@ -281,19 +299,20 @@ fn containerd(cx: &Cx<'_>, permits: &mut Permits<'_>, effects: &mut Vec<Effect>)
         .facts
         .store
         .rebuild_requested
-        .then_some(Effect::ResetRuntime);
-    let reset = requested.or_else(|| {
-        let message = "began to rebuild containerd's state, which restarts all Pods";
-        permits.ask(
-            Effect::ResetRuntime,
+        .then_some(Mandate::Operator);
+    let mandate = requested.or_else(|| {
+        let permit = permits.ask(
             Action::RebuildContainerd,
             "containerd",
             rebuild_evidence(cx)?,
-            message,
-        )
+        );
+        permit.map(Mandate::Gate)
     });
-    if let Some(reset) = reset {
-        effects.extend([reset, Effect::Start(Daemon::Containerd)]);
+    if let Some(mandate) = mandate {
+        effects.extend([
+            Effect::ResetRuntime(mandate),
+            Effect::Start(Daemon::Containerd),
+        ]);
         return false;
     }
     !would_forget(cx.facts) && run(cx, permits, Daemon::Containerd, effects)
@@ -326,17 +345,12 @@ fn rebuild_evidence(cx: &Cx<'_>) -> Option<&'static str> {
 fn kubelet(cx: &Cx<'_>, permits: &mut Permits<'_>, effects: &mut Vec<Effect>) -> bool {
     let (facts, process) = (cx.facts, &cx.facts.kubelet);
     if facts.kubelet_key_is_damaged {
-        let (evidence, message) = (
-            "its key is damaged",
-            "deleted the kubelet's client certificate",
-        );
-        effects.extend(permits.ask(
-            Effect::DiscardCredentials,
+        let permit = permits.ask(
             Action::RepairKubelet,
             "client certificate",
-            evidence,
-            message,
-        ));
+            "its key is damaged",
+        );
+        effects.extend(permit.map(Effect::DiscardCredentials));
         return false;
     }
     if process.digest.is_none() || cx.desired.holds_kubelet() {
@@ -350,7 +364,7 @@ fn kubelet(cx: &Cx<'_>, permits: &mut Permits<'_>, effects: &mut Vec<Effect>) ->
         let present = blamed.filter(|file| facts.kubelet_files.contains(file));
         // An operator's new configuration may need new checkpoints, so that removal is part of the rollout.
         if facts.selection.previous.is_some() {
-            effects.extend(present.map(Effect::RemoveKubeletFile));
+            effects.extend(present.map(|file| Effect::RemoveKubeletFile(file, Mandate::Operator)));
         } else {
             let evidence = "the kubelet has exited, and its log blames the file";
             effects.extend(present.filter_map(|file| permits.remove_kubelet_file(file, evidence)));
@@ -359,7 +373,10 @@ fn kubelet(cx: &Cx<'_>, permits: &mut Permits<'_>, effects: &mut Vec<Effect>) ->
     let removal = match facts.serving_certificate {
         ServingCertificate::Current => None,
         // The kubelet restarts anyway, as in an operator's CA rotation.
-        _ if !process.is_current() => Some(Effect::RemoveKubeletFile(output::SERVING_CERTIFICATE)),
+        _ if !process.is_current() => Some(Effect::RemoveKubeletFile(
+            output::SERVING_CERTIFICATE,
+            Mandate::Operator,
+        )),
         // This kubelet has already asked. Either the signer still used the previous CA, or the cluster has a separate one.
         ServingCertificate::OfPreviousCa if process.age_ms(cx.now_ms) >= RETRY_MS => permits
             .remove_kubelet_file(output::SERVING_CERTIFICATE, "the previous CA has signed it"),
@@ -394,14 +411,8 @@ fn run(cx: &Cx<'_>, permits: &mut Permits<'_>, daemon: Daemon, effects: &mut Vec
     // containerd could not start again without its database.
     if cx.history.process(daemon).is_hung(cx.now_ms) && cx.facts.store.has_database {
         let evidence = "it has failed every health check for at least five minutes";
-        let (name, message) = (daemon.to_string(), format!("restarted {daemon}"));
-        effects.extend(permits.ask(
-            Effect::StopHung(daemon),
-            Action::RestartHung,
-            &name,
-            evidence,
-            &message,
-        ));
+        let permit = permits.ask(Action::RestartHung, &daemon.to_string(), evidence);
+        effects.extend(permit.map(|permit| Effect::StopHung(daemon, permit)));
     }
     process.serves()
 }

@@ -96,10 +96,11 @@ async fn an_early_election_needs_no_expired_lease_and_ends_only_its_own_term() {
     assert!(!next.campaign(term - 1).await);
     // The old leader still sends heartbeats, so no ordinary election could succeed.
     assert!(next.campaign(term).await);
-    let mut status = next.status();
-    let led = tokio::time::timeout(LONG, status.wait_for(|it| it.is_leader)).await;
-    assert!(led.is_ok_and(|found| found.is_ok()));
+    leader(&nodes[1..2]).await;
     next.propose(add(1)).await.expect("committed");
+    for node in nodes {
+        node.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

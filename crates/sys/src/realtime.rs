@@ -7,13 +7,13 @@ use rustix::mm::{MlockAllFlags, mlockall};
 
 /// The result of a request that the host may deny.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Permit {
+pub enum Privilege {
     Granted,
     /// The reason is shown by `preflight` and `status`.
     Refused(String),
 }
 
-impl Permit {
+impl Privilege {
     pub fn is_granted(&self) -> bool {
         matches!(self, Self::Granted)
     }
@@ -32,13 +32,13 @@ enum Inheritance {
 ///
 /// On kernels with real-time group scheduling it also needs `cpu.rt_runtime_us` in the thread's cpu cgroup, without which
 /// the kernel answers EPERM even to root; then the group is given some, if this process may.
-pub fn fifo_thread(priority: i32) -> Permit {
+pub fn fifo_thread(priority: i32) -> Privilege {
     fifo(priority, Inheritance::None)
 }
 
 /// Like `fifo_thread`, but child threads and processes inherit the priority. Otherwise a child would have to wait for the CPU before it
 /// could raise its own.
-pub fn fifo_thread_and_children(priority: i32) -> Permit {
+pub fn fifo_thread_and_children(priority: i32) -> Privilege {
     fifo(priority, Inheritance::Children)
 }
 
@@ -54,22 +54,22 @@ pub fn uninterrupted<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
-fn fifo(priority: i32, inheritance: Inheritance) -> Permit {
+fn fifo(priority: i32, inheritance: Inheritance) -> Privilege {
     let mut refusal = match set_fifo(priority, inheritance) {
-        Ok(()) => return Permit::Granted,
+        Ok(()) => return Privilege::Granted,
         Err(refusal) => refusal,
     };
     let mut group = String::new();
     if refusal.kind() == io::ErrorKind::PermissionDenied {
         match realtime_group::grant() {
             Ok(()) => match set_fifo(priority, inheritance) {
-                Ok(()) => return Permit::Granted,
+                Ok(()) => return Privilege::Granted,
                 Err(again) => refusal = again,
             },
             Err(error) => group = format!(", which cannot be set: {error}"),
         }
     }
-    Permit::Refused(format!(
+    Privilege::Refused(format!(
         "SCHED_FIFO priority {priority}: {refusal}; it needs CAP_SYS_NICE and cpu.rt_runtime_us in the process's cpu cgroup{group}"
     ))
 }
@@ -97,14 +97,14 @@ fn set_scheduler(policy: libc::c_int, priority: i32) -> io::Result<()> {
 
 /// Locks each page into memory on first use (`MCL_ONFAULT`; otherwise every thread's whole stack would become resident). The binary and
 /// its libraries are loaded and locked immediately, so that code first run during a failure does not wait for a possibly failing disk.
-pub fn lock_memory() -> Permit {
+pub fn lock_memory() -> Privilege {
     let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     match mlockall(flags)
         .map_err(io::Error::from)
         .and_then(|()| lock_file_mappings())
     {
-        Ok(()) => Permit::Granted,
-        Err(error) => Permit::Refused(format!(
+        Ok(()) => Privilege::Granted,
+        Err(error) => Privilege::Refused(format!(
             "mlockall: {error}; it needs CAP_IPC_LOCK or a larger RLIMIT_MEMLOCK"
         )),
     }
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn an_impossible_priority_is_refused_with_its_reason() {
-        let Permit::Refused(reason) = fifo_thread(1000) else {
+        let Privilege::Refused(reason) = fifo_thread(1000) else {
             panic!("priority 1000 does not exist");
         };
         assert!(reason.contains("SCHED_FIFO priority 1000"), "{reason}");

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use khactl_sys::clock::monotonic;
-use khactl_sys::realtime::{Permit, fifo_thread, fifo_thread_and_children, uninterrupted};
+use khactl_sys::realtime::{Privilege, fifo_thread, fifo_thread_and_children, uninterrupted};
 
 #[test]
 fn a_group_without_a_budget_is_given_one() {
@@ -39,7 +39,7 @@ fn a_group_without_a_budget_is_given_one() {
         }
         assert_ne!(budget.trim(), "0");
     }
-    assert_eq!(granted, Permit::Granted);
+    assert_eq!(granted, Privilege::Granted);
 }
 
 #[test]
@@ -48,19 +48,19 @@ fn children_inherit_the_priority_only_on_request() {
         let output = Command::new("cat").arg("/proc/self/stat").output();
         priority(&String::from_utf8(output.expect("cat runs").stdout).expect("text"))
     };
-    let started = |ask: fn(i32) -> Permit| {
+    let started = |ask: fn(i32) -> Privilege| {
         let thread = std::thread::spawn(move || (ask(3), of_child()));
         thread.join().expect("no panic")
     };
-    assert_eq!(started(fifo_thread), (Permit::Granted, 0));
-    assert_eq!(started(fifo_thread_and_children), (Permit::Granted, 3));
+    assert_eq!(started(fifo_thread), (Privilege::Granted, 0));
+    assert_eq!(started(fifo_thread_and_children), (Privilege::Granted, 3));
 }
 
 #[test]
 fn uninterrupted_raises_the_priority_only_during_the_work() {
     // As in khavip, another thread has seen to the group's budget.
     let budget = std::thread::spawn(|| fifo_thread(1)).join();
-    assert_eq!(budget.expect("no panic"), Permit::Granted);
+    assert_eq!(budget.expect("no panic"), Privilege::Granted);
     let own = || priority(&std::fs::read_to_string("/proc/thread-self/stat").expect("readable"));
     assert_eq!([own(), uninterrupted(own), own()], [0, 1, 0]);
 }

@@ -111,7 +111,7 @@ pub struct FenceView {
     pub fired_after: u64,
     /// The time of the last kill; 0 if there was none.
     pub fired_at: u64,
-    /// A process list, possibly empty, has been applied since startup, and its overdue processes were killed.
+    /// A process list, possibly empty, has been applied since startup, and its overdue processes were stopped or killed.
     pub guarding: bool,
 }
 
@@ -264,13 +264,10 @@ impl Fence {
         let (contact, free) = (self.contact, now >= self.not_before);
         let is_due = |entry: &Entry| entry.due(contact).is_some_and(|due| now >= due);
         for entry in self.entries.iter_mut().flatten() {
-            let kill_at = contact.saturating_add(entry.kill_after);
-            // A process that only a previous khavip has armed is killed.
-            if entry.state == State::Armed
-                && is_due(entry)
-                && contact >= entry.since
-                && now < kill_at
-            {
+            // For a process that a previous khavip has armed, this is the stored contact time, or 0 if there is none.
+            let last = contact.max(entry.counts_from);
+            let kill_at = last.saturating_add(entry.kill_after);
+            if entry.state == State::Armed && is_due(entry) && last > 0 && now < kill_at {
                 entry.state = State::Stopped { kill_at };
             }
         }

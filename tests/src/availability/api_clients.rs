@@ -92,12 +92,14 @@ async fn write(
 /// A write that was applied twice would leave the same time in both fields.
 async fn update(http: &Http2, name: &str) -> Result<Outcome> {
     let at = now_us().to_string();
-    let patch = json!([
+    let changes = json!([
         {"op": "copy", "from": "/data/at", "path": "/data/before"},
         {"op": "replace", "path": "/data/at", "value": at},
     ]);
     let path = format!("{CONFIG_MAPS}/{name}");
-    let mut answer = http.send(Method::PATCH, &path, &patch.to_string()).await?;
+    let mut answer = http
+        .send(Method::PATCH, &path, &changes.to_string())
+        .await?;
     if answer.response.status() == StatusCode::NOT_FOUND {
         let object = json!({"metadata": {"name": name}, "data": {"at": at}});
         answer = http

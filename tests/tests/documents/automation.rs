@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use khactl_model::automation::{Action, InPause, Limit};
+use khactl_model::automation::{Action, InPause, Limit, Needs};
 
 use super::reference::check_or_write;
 
@@ -33,9 +33,11 @@ This page lists everything that khactl does without a command, and is generated 
 ## Actions
 
 A switch is the field of [the spec](spec.md) that turns the action off. A limit in seconds applies to each acting host and subject.
+Most actions need a permit from their host's gate, which enforces the switch, the pause and a limit in seconds. The others run where there is no gate, such as
+in khavip, or must never be held back.
 
-| Action | Class | Effect | In a pause | Switch | Limit | Event |
-|---|---|---|---|---|---|---|
+| Action | Class | Effect | Needs a permit | In a pause | Switch | Limit | Event |
+|---|---|---|---|---|---|---|---|
 ";
 
 #[test]
@@ -61,13 +63,60 @@ fn automation_reference_is_current() {
         };
         let _ = writeln!(
             page,
-            "| `{}` | {} | {} | {in_pause} | {} | {limit} | {} |",
+            "| `{}` | {} | {} | {} | {in_pause} | {} | {limit} | {} |",
             rule.name,
             rule.class.name(),
             rule.summary,
+            if rule.needs == Needs::Permit {
+                "yes"
+            } else {
+                "no"
+            },
             code(rule.switch.setting()),
             code(rule.event.unwrap_or_default()),
         );
     }
     check_or_write("automation.md", &page);
+}
+
+/// The production code of every crate below `directory`, without the table itself and without unit tests.
+fn sources(directory: &std::path::Path, text: &mut String) {
+    for entry in std::fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.ends_with("tests")
+            || path.ends_with("tests.rs")
+            || path.ends_with("automation/table.rs")
+        {
+            continue;
+        }
+        if path.is_dir() {
+            sources(&path, text);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let file = std::fs::read_to_string(path).unwrap();
+            text.push_str(file.split("#[cfg(test)]\nmod tests {").next().unwrap());
+        }
+    }
+}
+
+/// An action without a permit or an event has no reason to use its row, so a comment at its code names it instead.
+#[test]
+fn every_row_is_used_by_the_code() {
+    let mut code = String::new();
+    sources(
+        &std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates"),
+        &mut code,
+    );
+    let words: std::collections::BTreeSet<&str> = code
+        .split(|c: char| !c.is_alphanumeric() && c != ':')
+        .collect();
+    for action in Action::ALL {
+        let rule = action.rule();
+        let is_named =
+            rule.needs == Needs::NoPermit && code.contains(&format!("action `{}`", rule.name));
+        assert!(
+            is_named || words.contains(format!("Action::{action:?}").as_str()),
+            "no code takes the action {}: use its row, or remove it before it is released",
+            rule.name
+        );
+    }
 }

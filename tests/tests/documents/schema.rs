@@ -169,7 +169,7 @@ fn schema_limits_and_enums_match_the_parser() {
         }
         if part["type"] == "boolean" {
             seen += 1;
-            assert!(!refuses(json!(true)) && refuses(json!("true")), "{name}");
+            assert!(!refuses(json!(true)) && refuses(json!("yes")), "{name}");
         }
     }
     assert!(seen > 50, "only {seen} checks");

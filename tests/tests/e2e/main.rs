@@ -6,6 +6,7 @@ mod bundle;
 mod calm;
 mod check_failover;
 mod clients;
+mod clocks;
 mod cluster;
 mod company_ca;
 mod config;

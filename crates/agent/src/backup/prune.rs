@@ -1,4 +1,6 @@
 //! Deletes the backups of a target that the retention no longer keeps.
+//!
+//! This is the automatic action `prune`.
 
 use khactl_backup::{Ancestry, Keys, Retention, read_archive};
 use khactl_model::spec::BackupSpec;

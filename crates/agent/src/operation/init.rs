@@ -32,7 +32,7 @@ use crate::lifecycle::post_removal;
 use crate::operation::ProgressSender;
 use crate::operation::bootstrap::Bootstrap;
 use crate::preflight;
-use crate::preflight::{argument_files, external, flags, spec_files};
+use crate::preflight::{Arrival, argument_files, external, flags, spec_files};
 use crate::state::agent::Agent;
 use crate::state::cluster::{Cluster, raft_error};
 use crate::state::member::Member;
@@ -118,9 +118,14 @@ pub(crate) async fn run(
         spec_files::refuse_faults(CONTEXT, &agent.config, None, &spec)?;
         spec_files::refuse_overrides(CONTEXT, &agent.config, None, &spec)?;
         crate::nodes::local::refuse_node(CONTEXT, &agent.config, None).await?;
-        check_host(agent, &spec, &request.file, CONTEXT).await?;
+        let arrival = if import.is_some() {
+            Arrival::Resumes
+        } else {
+            Arrival::Creates
+        };
+        let warnings = Box::pin(check_host(agent, &spec, &request.file, arrival, CONTEXT)).await?;
         crate::bundle::nodes::check_spec(&spec).await?;
-        for warning in Box::pin(preflight::host_warnings(agent, &spec, false)).await {
+        for warning in warnings {
             progress.warn("check", &warning).await;
         }
         if import.is_none() {
@@ -161,15 +166,17 @@ pub(super) async fn resume_consensus(cluster: &Cluster) -> Result<(), AgentError
     Ok(())
 }
 
-/// Refuses a host that cannot run that spec. The files that its arguments name are not checked.
+/// Refuses a host that cannot run that spec, and otherwise returns warnings. The files that its arguments name are not checked.
 pub(super) async fn check_host(
     agent: &Agent,
     spec: &ValidSpec,
     file: &str,
+    arrival: Arrival,
     context: &str,
-) -> Result<(), AgentError> {
-    preflight::refuse_blocking(agent, Some(spec), file, context).await?;
-    flags::refuse_unknown(context, spec, &flags::all_of(spec), &agent.digests).await
+) -> Result<Vec<String>, AgentError> {
+    let warnings = preflight::admit_first_host(agent, spec, file, arrival, context).await?;
+    flags::refuse_unknown(context, spec, &flags::all_of(spec), &agent.digests).await?;
+    Ok(warnings)
 }
 
 /// Follows the init operation from the cluster's creation until the API is available at the VIP.
@@ -233,9 +240,13 @@ pub(super) fn what_next(record: &MemberRecord, spec: &ValidSpec) -> String {
     let route = reachability::untested(&spec.vip, &record.host_name)
         .map_or_else(String::new, |note| format!(". {note}"));
     let nodes = if spec.nodes.is_some() {
-        ", and nodes by adding `--role node`"
+        let room = khactl_errors::counted(spec.node_capacity(), "node", "nodes");
+        format!(
+            ", and nodes by adding `--role node`; the pod range {} holds {room}",
+            spec.effective_pod_cidr()
+        )
     } else {
-        ""
+        String::new()
     };
     format!(
         "the API is available at {urls}{route}. Next: {clients}; add hosts with `khactl token create \

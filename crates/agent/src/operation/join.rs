@@ -71,7 +71,7 @@ pub(crate) async fn run(
         member
     } else {
         crate::nodes::local::refuse_node(CONTEXT, &agent.config, None).await?;
-        preflight::refuse_blocking(agent, None, "", CONTEXT).await?;
+        preflight::refuse_without_spec(agent, CONTEXT).await?;
         progress.finish("check").await;
         enrol(agent, request, &token, &progress).await?
     };
@@ -192,7 +192,10 @@ async fn enrol(
         let dry_run = admit(&mut client, endpoint, &admission, true).await?;
         let spec = ClusterSpec::parse_stored(&dry_run.spec_yaml)
             .map_err(|problems| preflight::spec_error(&problems, "the cluster's spec", CONTEXT))?;
-        preflight::refuse_blocking_beside_agent_port(agent, &spec, &dry_run, CONTEXT).await?;
+        let host = Box::pin(preflight::admit_joining_host(
+            agent, &spec, &dry_run, CONTEXT,
+        ))
+        .await?;
         let files: JoinCheck = serde_json::from_str(&dry_run.files_json).map_err(|error| {
             AgentError::new(
                 codes::ENTRY_UNDECODABLE,
@@ -204,7 +207,6 @@ async fn enrol(
         if let Some(warning) = files.run(CONTEXT, &agent.config).await? {
             progress.warn("admit", &warning).await;
         }
-        let host = Box::pin(preflight::host_warnings(agent, &spec, dry_run.witness)).await;
         let sites = preflight::sites::join_warnings(&agent.config.host_name, &spec, &dry_run).await;
         for warning in host.into_iter().chain(sites) {
             progress.warn("admit", &warning).await;

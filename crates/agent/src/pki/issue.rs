@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 use crate::error::AgentError;
 use crate::state::cluster::Cluster;
 use crate::time;
-use crate::time::now_s;
+use crate::time::{now_s, signing_time};
 
 /// Short, because the leader signs without waiting for anything.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -131,7 +131,7 @@ fn sign_for(
             .filter(|_| kind == CertKind::Agent)
             .map(restored_name),
     );
-    ca.sign(&request, &profile, now_s(), serial()?)
+    ca.sign(&request, &profile, signing_time().0, serial()?)
         .map_err(to_error)
 }
 
@@ -263,7 +263,7 @@ pub(crate) fn sign_for_node(
     let to_error = |error: PkiError| pki_error("sign a node's certificate", &error);
     let request = CheckedRequest::from_pem(csr_pem).map_err(to_error)?;
     let ca = load_ca(&cluster.state(), &cluster.sealing(), profile.issuer)?;
-    ca.sign(&request, profile, now_s(), serial()?)
+    ca.sign(&request, profile, signing_time().0, serial()?)
         .map_err(to_error)
 }
 

@@ -7,7 +7,7 @@ use khactl_model::spec::Profile;
 use khactl_plan::Delay;
 use khactl_proto::v1::{Finding, finding::Level};
 use khactl_sys::clock::monotonic;
-use khactl_sys::realtime::{Permit, fifo_thread};
+use khactl_sys::realtime::{Privilege, fifo_thread};
 use std::time::Duration;
 
 /// The lease thread's priority.
@@ -42,8 +42,8 @@ pub(super) async fn measure(round_trip_us: Option<u32>) -> Option<Measured> {
 
 fn measure_wakeups(round_trip_us: Option<u32>) -> Measured {
     let refused = match fifo_thread(PRIORITY) {
-        Permit::Granted => None,
-        Permit::Refused(reason) => Some(reason),
+        Privilege::Granted => None,
+        Privilege::Refused(reason) => Some(reason),
     };
     let mut worst = Duration::ZERO;
     for _ in 0..SLEEPS {

@@ -1,6 +1,8 @@
 //! Makes this host's etcd drop its peer connections during a partition, so that it reconnects as soon as the partition heals.
 //!
 //! etcd sets no timeout on them. They would otherwise wait out TCP's retransmission back-off, which grows to two minutes.
+//!
+//! This belongs to the automatic action `close-dead-connection`.
 
 use khactl_host::tcp_timeouts::TcpTimeouts;
 use std::convert::Infallible;

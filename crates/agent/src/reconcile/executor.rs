@@ -4,7 +4,7 @@ use khactl_host::bundle::{Bundle, DigestCache};
 use khactl_host::files::{self, Attributes, Owner};
 use khactl_host::process::Processes;
 use khactl_host::users;
-use khactl_model::automation::{Action, Permit};
+use khactl_model::automation::Permit;
 use khactl_model::component::ComponentName;
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
@@ -61,14 +61,13 @@ impl EffectExecutor {
         }
     }
 
-    /// False for an effect that the gate holds back, so that its loop does not keep hurrying.
-    pub(crate) fn admits(&self, effect: &Effect) -> bool {
-        !matches!(effect, Effect::StopHung { name, why, .. } if self.permit_restart(*name, why).is_none())
-    }
-
-    fn permit_restart(&self, name: ComponentName, why: &str) -> Option<Permit> {
-        self.member
-            .permit(Action::RestartHung, &name.to_string(), why)
+    async fn stop(&self, name: ComponentName, grace_ms: u64) -> Result<(), AgentError> {
+        let stop = self
+            .agent
+            .processes
+            .stop(name, Duration::from_millis(grace_ms));
+        stop.await
+            .map_err(|error| host_error("stop a component", &error))
     }
 
     async fn stop_hung(
@@ -126,21 +125,18 @@ impl EffectExecutor {
                 }
                 ensure(&self.agent.processes, &self.agent.digests, spec).await
             }
-            Effect::StopProcess { name, grace_ms } => self
-                .agent
-                .processes
-                .stop(name, Duration::from_millis(grace_ms))
-                .await
-                .map_err(|error| host_error("stop a component", &error)),
+            Effect::StopProcess { name, grace_ms } => self.stop(name, grace_ms).await,
             Effect::StopHung {
                 name,
                 pid,
                 grace_ms,
-                why,
-            } => match self.permit_restart(name, &why) {
-                Some(permit) => self.stop_hung(permit, name, pid, grace_ms).await,
-                None => Ok(()),
-            },
+                permit,
+            } => self.stop_hung(permit, name, pid, grace_ms).await,
+            Effect::ReplaceKhavip { grace_ms, permit } => {
+                let own = &self.cluster.record.host_name;
+                let stopped = self.stop(ComponentName::Khavip, grace_ms).await;
+                stopped.map(|()| self.member.acted(permit, own, "khad replaced khavip"))
+            }
             Effect::SwitchEtcdData { generation } => {
                 etcd_data::replace(&self.cluster, generation).await
             }
@@ -158,6 +154,7 @@ impl EffectExecutor {
             }
             // The VIP loop and the leader loop execute these.
             Effect::PushVipConfig(_)
+            | Effect::ProposeAutomatic(..)
             | Effect::RaftAddLearner { .. }
             | Effect::RaftPromote { .. }
             | Effect::RaftRemove { .. }

@@ -94,6 +94,7 @@ async fn assess(agent: &Agent, member: &Member) {
             is_paused: member.paused_until_ms().is_some(),
             ..assessor.assess(&state, &spec, member.health.observe(own), now_ms)
         });
+        time::set_skew_ms(health.skew_ms(&state, own_id).unwrap_or(0));
         let before = member.health.assessment.send_replace(Arc::clone(&health));
         if has_news
             || is_stalled
@@ -129,16 +130,18 @@ fn steer(member: &Member, backends: &mut Backends, health: &Health, state: &Clus
         state,
         own_id: member.cluster.record.host_id,
         silent: &silent,
+        gate: member,
         now_ms: time::boot_ms(),
     };
-    let treatment = backends.decide(&cx, |action, host, why| {
-        let permit = member.permit(action, host, why);
-        let evidence = permit
-            .as_ref()
-            .map(|permit| ((action, host.to_owned()), permit.evidence().to_owned()));
-        member.health.measurements().reset_evidence.extend(evidence);
-        permit.is_some()
-    });
+    let (treatment, permits) = backends.decide(&cx);
+    let by_subject = permits
+        .into_iter()
+        .map(|permit| ((permit.action(), permit.subject().to_owned()), permit));
+    member
+        .health
+        .measurements()
+        .reset_permits
+        .extend(by_subject);
     let before = member.health.backends.send_replace(treatment.clone());
     if before.avoided != treatment.avoided {
         hurry(member);

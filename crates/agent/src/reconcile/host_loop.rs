@@ -130,7 +130,7 @@ impl HostLoop {
         };
         let effects = view.plan.effects.iter();
         let effects: Vec<Effect> = effects
-            .filter(|effect| !effect.is_khavips() && self.executor.admits(effect))
+            .filter(|effect| !effect.is_khavips())
             .cloned()
             .collect();
         let had_effects = !effects.is_empty();
@@ -223,6 +223,7 @@ impl HostLoop {
             host: &host,
             facts: &facts,
             paths: &self.paths,
+            gate: &*self.member,
             now_ms: time::boot_ms(),
             wall_s: time::wall_ms() / 1000,
             jitter: self.jitter,
@@ -285,6 +286,13 @@ impl HostLoop {
         report
             .advisories
             .extend(khactl_overlay::host_sockets::advisory(&host.name));
+        let overlaps = self.member.health.measurements().overlaps.clone();
+        report
+            .advisories
+            .extend(overlaps.into_iter().map(|found| Problem {
+                host: host.name.clone(),
+                ..found
+            }));
         report.keys_revision = if follows_keys { state.keys.revision } else { 0 };
         report
             .next_bundle

@@ -10,13 +10,12 @@ use khactl_plan::cluster::agreement::{Comparison, repair_needs_members};
 use khactl_plan::effect::Effect;
 use khactl_plan::redact::without_quote;
 use khactl_plan::{
-    ClusterCx, Intent, RaftFacts, Status as PlanStatus, fence_majority, plan_cluster_gated,
+    ClusterCx, Intent, RaftFacts, Status as PlanStatus, fence_majority, plan_cluster,
 };
 use khactl_raft::Peer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::etcd_transfer::LastTransfer;
 use crate::error::{AgentError, host_error, problem};
 use crate::state::agent::Agent;
 use crate::state::cluster::raft_error;
@@ -44,7 +43,6 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
         spec: CurrentSpec::default(),
         etcd: None,
         paused_at_ms: None,
-        last_transfer: LastTransfer::default(),
     };
     agent.tasks.spawn_until_stop("cluster loop", async move {
         loop {
@@ -79,7 +77,6 @@ struct LeaderLoop {
     etcd: Option<((Vec<String>, u64), EtcdClient)>,
     /// The last boot time at which the automation was paused.
     paused_at_ms: Option<u64>,
-    last_transfer: LastTransfer,
 }
 
 impl LeaderLoop {
@@ -149,7 +146,6 @@ impl LeaderLoop {
             .unheard(state.hosts.values().map(|host| host.id), now_ms);
         let quarantined = self.member.cluster.reports().quarantined(now_ms);
         let etcd_hashes = comparison(&self.member.views);
-        let mut admitted = None;
         let (plan, mut operations) = {
             let nodes = self.member.nodes.borrow();
             let cx = ClusterCx {
@@ -170,12 +166,7 @@ impl LeaderLoop {
                 leader_since_ms,
                 now_ms,
             };
-            let plan = plan_cluster_gated(&cx, |intent| {
-                admitted = self
-                    .admit(intent, now_ms)
-                    .map(|permit| (permit, intent.host.clone()));
-                admitted.is_some()
-            });
+            let plan = plan_cluster(&cx, |intent| self.admit(intent, now_ms));
             (plan, khactl_plan::operation::waiting(&cx))
         };
         let what = plan.status.why().to_owned();
@@ -194,18 +185,17 @@ impl LeaderLoop {
             pause = pause.min(Duration::from_millis(wake.saturating_sub(now_ms)));
         }
         for effect in plan.effects {
-            if self.last_transfer.is_repeated_by(&effect, now_ms) {
-                continue;
-            }
+            let permit = effect.permit().cloned();
             // A command may hold the whole spec.
             let description = without_quote(&format!("{effect:?}")).to_owned();
             let outcome = self.execute(effect).await;
-            if let Some((permit, host)) = admitted.take() {
+            if let Some(permit) = permit {
                 self.member
                     .automation
                     .gate()
                     .finished(&permit, time::boot_ms());
                 if outcome.is_ok() {
+                    let host = permit.subject().to_owned();
                     self.member.acted(permit, &host, what.as_str());
                 }
             }
@@ -305,7 +295,7 @@ impl LeaderLoop {
                 .remove(host_id)
                 .await
                 .map_err(|e| raft_error("remove an agent from Raft", &e)),
-            Effect::RaftTransfer { host_id } => self
+            Effect::RaftTransfer { host_id, .. } => self
                 .member
                 .cluster
                 .raft
@@ -346,17 +336,16 @@ impl LeaderLoop {
             Effect::EtcdMoveLeader {
                 leader_url,
                 member_id,
+                ..
             } => {
                 let context = "move etcd's leadership";
                 let endpoints = std::slice::from_ref(&leader_url);
                 etcd_client::connect(&self.member.cluster.config, endpoints, context)?
                     .move_leader(member_id)
                     .await
-                    .map_err(|e| host_error(context, &e))?;
-                self.last_transfer.record(leader_url, time::boot_ms());
-                Ok(())
+                    .map_err(|e| host_error(context, &e))
             }
-            Effect::EtcdDisarm { kind } => {
+            Effect::EtcdDisarm { kind, .. } => {
                 let context = format!("disarm etcd's {kind} alarm");
                 self.etcd(&context)?
                     .disarm_alarms(Some(kind))
@@ -364,7 +353,7 @@ impl LeaderLoop {
                     .map_err(|e| host_error(&context, &e))
             }
             // Never forward the command: another leader must not rely on this leader's observations (M2).
-            Effect::Propose(command) => {
+            Effect::Propose(command) | Effect::ProposeAutomatic(command, _) => {
                 let actor = format!("host:{}", self.member.cluster.record.host_name);
                 self.member
                     .cluster
@@ -380,6 +369,7 @@ impl LeaderLoop {
             | Effect::EnsureProcess(_)
             | Effect::StopProcess { .. }
             | Effect::StopHung { .. }
+            | Effect::ReplaceKhavip { .. }
             | Effect::SwitchEtcdData { .. }
             | Effect::RecoverEtcdData { .. }
             | Effect::PushVipConfig(_) => Ok(()),

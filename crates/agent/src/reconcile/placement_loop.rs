@@ -90,12 +90,15 @@ impl PlacementLoop {
         let Some(permit) = self.member.permit(wanted.action, subject, &wanted.why) else {
             return;
         };
-        // Record the attempt even if it fails, so that it is not retried immediately.
-        self.fitness.moves(time::boot_ms());
         let planned = wanted.action != Action::MoveVip;
-        match transfer::hand_over(&self.member.cluster, holder, wanted.to, planned).await {
+        let outcome = transfer::hand_over(&self.member.cluster, holder, wanted.to, planned).await;
+        self.member
+            .automation
+            .gate()
+            .finished(&permit, time::boot_ms());
+        match outcome {
             Ok(true) => {
-                self.fitness.moved(wanted.to);
+                self.fitness.moved(wanted.to, time::boot_ms());
                 let message = format!("{} gave up the VIP", holder.name);
                 self.member.acted(permit, &holder.name, message);
                 tracing::info!(

@@ -163,8 +163,9 @@ async fn resets(member: &Member) {
             let verdict = member
                 .health
                 .measurements()
-                .reset_evidence
-                .remove(&(action, backend.host.clone()));
+                .reset_permits
+                .remove(&(action, backend.host.clone()))
+                .map(|permit| permit.evidence().to_owned());
             let check = (!reset.reason.is_empty())
                 .then(|| format!("its health check failed: {}", reset.reason));
             let evidence: Vec<String> = verdict.into_iter().chain(check).collect();

@@ -251,13 +251,14 @@ impl VipLoop {
             is_paused: self.member.paused_until_ms().is_some(),
             ..Facts::default()
         };
-        let paths = Arc::clone(&self.paths);
+        let (paths, member) = (Arc::clone(&self.paths), Arc::clone(&self.member));
         let cx = Cx {
             spec: &spec,
             state: &state,
             host: &host,
             facts: &facts,
             paths: &paths,
+            gate: &*member,
             now_ms: time::boot_ms(),
             wall_s: time::wall_ms() / 1000,
             jitter: self.jitter,
@@ -269,15 +270,19 @@ impl VipLoop {
         }
         self.follow_sockets().await;
         // K6: release before the plan below starts the next khavip.
-        if let Some(process) = process.as_ref().filter(|process| has_exited(process)) {
+        // The run directory is empty after a boot, and so is everything that an earlier khavip held.
+        let has_run = || self.agent.config.run_dir.join("khavip.lock").exists();
+        if let Some(process) = process
+            .as_ref()
+            .filter(|process| has_exited(process) && has_run())
+        {
             self.release(process).await;
         }
         // The host is shutting down. khavip keeps its configuration until it is stopped, and is not restarted.
         if self.agent.processes.is_closed() {
             return SETTLED;
         }
-        let mut plan = plan_khavip(&cx);
-        plan.effects.retain(|effect| self.executor.admits(effect));
+        let plan = plan_khavip(&cx);
         let had_effects = !plan.effects.is_empty();
         let failures = self.execute(&state, plan.effects).await;
         let failed = !failures.is_empty();

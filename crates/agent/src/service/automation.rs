@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use khactl_errors::codes;
-use khactl_model::automation::{ActionState, HostState, Overview, PAUSE_MAX_MS, Pause, Switch};
+use khactl_model::automation::{ActionState, HostState, Overview, PAUSE_MAX_MS, Pause};
 use khactl_model::event::{self, Event};
 use khactl_model::state::{Host, Note};
 use khactl_proto::v1;
@@ -113,18 +113,11 @@ fn overview(member: &Member, answers: Vec<Answer>) -> Overview {
             nodes.push(HostState::new(name, HostState::UNCONFIRMED, Vec::new()));
         }
     }
-    let (mut policy, level) = (member.policy(), member.cluster.state().feature_level);
-    if level < khactl_plan::health::MOVES_LEVEL {
-        policy
-            .off
-            .extend([Switch::ImpairedHosts, Switch::LostNodes, Switch::Fencing]);
-    }
-    policy.off.extend((level == 0).then_some(Switch::Repair));
     Overview {
         paused_until_ms,
         actor: member.automation.newest().actor,
         replicated: member.is_pause_replicated(),
-        actions: ActionState::all(&policy),
+        actions: ActionState::all(&member.policy()),
         members: answers.into_iter().map(|answer| answer.host).collect(),
         nodes,
         recent: Vec::new(),

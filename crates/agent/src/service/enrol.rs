@@ -50,7 +50,7 @@ impl EnrolService {
                 codes::HOST_NAME_INVALID,
                 CONTEXT,
                 "the host's name is not a DNS label",
-                "set hostName in its /etc/khactl/khad.yaml, using lowercase letters, digits and hyphens",
+                "set hostName in its /etc/khactl/khad.yaml, using lowercase letters, digits and hyphens, then run `systemctl restart khad` there",
             ));
         }
         // The token comes first: without it a caller learns nothing else.
@@ -120,7 +120,7 @@ impl EnrolService {
                         "the joining host is not reachable at its advertised address {back}: {}",
                         chain(&error)
                     ),
-                    "check advertiseAddress in its /etc/khactl/khad.yaml, and that port 9443 is open between the hosts",
+                    "open port 9443 between the hosts, or correct advertiseAddress in its /etc/khactl/khad.yaml and run `systemctl restart khad` there",
                 )
             })?;
         }

@@ -11,6 +11,7 @@ use crate::pki::api_client::api;
 use crate::state::member::Member;
 
 const TIMEOUT: Duration = Duration::from_secs(4);
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// While a host or its API is down, the status has a problem anyway, and must not wait for an API server that hangs.
 const TIMEOUT_IF_UNHEALTHY: Duration = Duration::from_millis(200);
 
@@ -40,12 +41,25 @@ pub(super) async fn complete(member: &Member, json: String) -> String {
         Ok(Ok(())) => return json,
         Err(_) if explained => return json,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("there was no response within {} s", TIMEOUT.as_secs()),
+        Err(_) => {
+            let listed =
+                tokio::time::timeout(LIST_TIMEOUT, Box::pin(api.webhooks_of_writes())).await;
+            let names = listed.unwrap_or_default();
+            let waited = format!("there was no response within {} s", TIMEOUT.as_secs());
+            if names.is_empty() {
+                waited
+            } else {
+                format!(
+                    "{waited}; reads work, and the write calls the webhook {}",
+                    names.join(" and the webhook ")
+                )
+            }
+        }
     };
     let advice = if cause.contains("webhook") {
         "bring the webhook's backend up, or delete its configuration: `kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations`"
     } else {
-        "see the other problems, `khactl etcd status` and `khactl logs kube-apiserver`; an admission webhook that hangs has this effect too"
+        "see the other problems, `khactl etcd status` and `khactl logs kube-apiserver`"
     };
     let problem = Problem {
         code: codes::WRITES_REJECTED.to_owned(),

@@ -1,5 +1,6 @@
 //! What this host's probes have measured, the observations of all members, and their assessment.
 
+use khactl_model::automation::{Action, Permit};
 use khactl_model::health::{GatewayFact, Observation};
 use khactl_plan::health::{FRESH_MS, Health, Observations, Samples, Treatment};
 use khactl_plan::nodes::lost::Probes;
@@ -35,12 +36,14 @@ pub struct Measurements {
     pub gateway: Option<GatewayFact>,
     pub nodes: Probes,
     pub diagnosis: khactl_model::status::diagnosis::Diagnosis,
+    /// The networks and name servers of this host that lie in the cluster's ranges.
+    pub overlaps: Vec<khactl_model::status::Problem>,
     /// The holder that has stopped accepting connections to the VIP, and since when.
     pub vip_failing: Option<(u64, u64)>,
     /// The last holder identity of each controller that was stopped because this host is impaired.
     pub stopped_holders: BTreeMap<khactl_model::component::ComponentName, String>,
-    /// The evidence of the last permit to reset the connections to each host's API server, for the event.
-    pub reset_evidence: BTreeMap<(khactl_model::automation::Action, String), String>,
+    /// The last permit to reset the connections to each host's API server. The event of the reset takes its evidence.
+    pub reset_permits: BTreeMap<(Action, String), Permit>,
     /// Until then a fault may be starting or ending, so probes and observations are more frequent.
     pub hurry_until_ms: u64,
 }

@@ -1,7 +1,7 @@
 //! A running member, divided by subject. A function that needs only one part takes that part.
 
 use khactl_errors::codes;
-use khactl_model::automation::{Action, Pause, Permit, Policy};
+use khactl_model::automation::{Action, Gatekeeper, Pause, Permit, Policy};
 use khactl_model::facts::{HostReport, Problem};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,6 +48,12 @@ pub struct Member {
     pub incidents: Incidents,
     /// What this host has observed of the nodes while it leads.
     pub nodes: tokio::sync::watch::Sender<khactl_model::nodes::NodeFacts>,
+}
+
+impl Gatekeeper for Member {
+    fn permit(&self, action: Action, subject: &str, evidence: &str) -> Option<Permit> {
+        Self::permit(self, action, subject, evidence)
+    }
 }
 
 impl Member {
@@ -106,8 +112,9 @@ impl Member {
 
     pub fn policy(&self) -> Policy {
         let is_paused = self.paused_until_ms().is_some();
-        match self.cluster.state().readable_spec() {
-            Some(spec) => Policy::new(&spec, is_paused),
+        let state = self.cluster.state();
+        match state.readable_spec() {
+            Some(spec) => Policy::new(&spec, state.feature_level, is_paused),
             None => Policy {
                 is_paused,
                 ..Policy::default()
@@ -115,7 +122,7 @@ impl Member {
         }
     }
 
-    /// Asks the gate. `khactl automation` shows a refused action for as long as it is asked for every few seconds.
+    /// See [`Gatekeeper::permit`].
     pub fn permit(&self, action: Action, subject: &str, evidence: &str) -> Option<Permit> {
         let policy = self.policy();
         self.automation

@@ -5,7 +5,7 @@
 //! milliseconds for a CPU while no host holds the VIP.
 
 use khactl_sys::readable::readable;
-use khactl_sys::realtime::{Permit, fifo_thread_and_children};
+use khactl_sys::realtime::{Privilege, fifo_thread_and_children};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -72,7 +72,7 @@ impl ExitCleanup {
         let _started = std::thread::Builder::new()
             .name("khavip's exit".to_owned())
             .spawn(move || {
-                if let Permit::Refused(reason) = fifo_thread_and_children(PRIORITY) {
+                if let Privilege::Refused(reason) = fifo_thread_and_children(PRIORITY) {
                     tracing::debug!(%reason, "cleanup after khavip exits will run without real-time priority");
                 }
                 let _unsent = sender.send(cleanup.run(pidfd));

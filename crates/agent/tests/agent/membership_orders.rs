@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use khactl_agent::Reports;
+use khactl_model::automation::{Gate, Policy};
 use khactl_model::command::{AddToken, AdmitHost, Command, CreateCluster, Entry};
 use khactl_model::facts::{HostReport, VipFact, VipMeasured, VipPeerFact};
 use khactl_model::spec::{ClusterSpec, ValidSpec};
@@ -298,13 +299,23 @@ impl World {
         }
         self.push_config(self.leader_id);
         self.report(self.leader_id);
-        let plan = self.with_cx(plan_cluster);
+        let plan = self.with_cx(|cx| {
+            let policy = Policy::new(cx.spec, cx.state.feature_level, false);
+            plan_cluster(cx, |intent| {
+                let (action, now_ms) = (intent.action, cx.now_ms);
+                Gate::default()
+                    .permit(&policy, action, &intent.host, "", now_ms)
+                    .ok()
+            })
+        });
         assert!(plan.effects.len() <= 1, "{:?}", plan.effects);
         let Some(effect) = plan.effects.into_iter().next().filter(|_| !lost) else {
             return;
         };
         match effect {
-            Effect::Propose(command) => self.propose(command),
+            Effect::Propose(command) | Effect::ProposeAutomatic(command, _) => {
+                self.propose(command);
+            }
             Effect::RaftAddLearner { host_id } => {
                 self.raft.learners.insert(host_id);
             }
@@ -318,7 +329,7 @@ impl World {
                 self.raft.voters.remove(&host_id);
                 assert!(!self.raft.voters.is_empty());
             }
-            Effect::RaftTransfer { host_id } => {
+            Effect::RaftTransfer { host_id, .. } => {
                 if self.hosts[&host_id].up {
                     self.leader_id = host_id;
                     self.term += 1;

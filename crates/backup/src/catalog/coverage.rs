@@ -9,6 +9,9 @@ use super::Catalog;
 use super::series::Series;
 use crate::FullName;
 
+/// Changes reach a working target within this time.
+const SHIPPING_MS: i64 = 60_000;
+
 /// An interval in which every revision can be restored. All bounds are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
@@ -198,6 +201,11 @@ fn gap_after(span: &Span, next: Option<&Span>, runs: &[Run]) -> Option<Gap> {
         let continuous = span.run.is_some() || later.any(|run| run.first <= start);
         // Segments that reach the next snapshot's lower bound are lagging, not missing.
         if !continuous || (start <= end && next.run.is_none()) {
+            return None;
+        }
+        // Nor are they missing if the last snapshot was taken before the changes up to it were due to be shipped.
+        let is_last = runs.iter().all(|run| run.last <= end) && next.run.is_none();
+        if is_last && next.range.from_ms - span.range.to_ms <= SHIPPING_MS {
             return None;
         }
         (next.range.from_revision - 1, next.range.from_ms)

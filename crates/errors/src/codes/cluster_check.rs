@@ -1,8 +1,14 @@
 //! The codes of `khactl check`.
 
 sections! {
-    "KHA481x, KHA4828 and KHA4829: checking a cluster",
+    "KHA480x, KHA481x, KHA4828 and KHA4829: checking a cluster",
     "See [Checking a cluster](operating/check.md)." {
+        CHECK_HOST_SERVICE_FAILED = "KHA4808",
+            "A Service answers Pods, but not the host that runs the check. Its API server then reaches no webhook.",
+            "Give the host a default route, or a route to the Service range. The built-in pod network adds one by itself.";
+        CHECK_API_TO_POD_FAILED = "KHA4809",
+            "An API server cannot call a Pod, as it must for webhooks and aggregated APIs.",
+            "Let the pod network's traffic pass between the control-plane hosts and all nodes. `khactl network` shows the paths.";
         CHECK_API_FAILED = "KHA4810",
             "A write or a watch failed through the VIP, the endpoint or one API server.",
             "See `khactl status`. If it shows no problem, check the kubeconfig's rights and the firewalls between this machine and that address.";

@@ -66,7 +66,7 @@ sections! {
             "Check `advertiseAddress` in its `/etc/khactl/khad.yaml`, and that the members can reach it on 9443/tcp.";
         HOST_NAME_INVALID = "KHA2034",
             "The joining host's name is not a valid DNS label.",
-            "Set `hostName` in its `/etc/khactl/khad.yaml`: at most 63 lowercase letters, digits and hyphens.";
+            "Set `hostName` in its `/etc/khactl/khad.yaml`: at most 63 lowercase letters, digits and hyphens. Then restart khad.";
         TOKEN_ROLE_UNKNOWN = "KHA2040",
             "Unknown token role.",
             "Use `control-plane`, `witness` or `worker`.";

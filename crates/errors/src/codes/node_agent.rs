@@ -51,5 +51,8 @@ sections! {
         NODE_HOST_IMAGES_NOT_RESTORED = "KHA4215",
             "Advisory: after containerd's rebuild, an image that was imported by hand could not be imported again. Its files are kept.",
             "See `journalctl -u khanode` on the node. Import the image from its source, and delete the directory in the message.";
+        NODE_HOST_DISK_FULL = "KHA4216",
+            "The file system of khanode's directory has less than 32 MiB free. khanode may be unable to renew certificates or store changes.",
+            "Free space on that file system.";
     }
 }

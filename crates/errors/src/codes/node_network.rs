@@ -41,5 +41,13 @@ sections! {
         OVERLAY_PORT_IGNORED = "KHA4311",
             "A node's agent is too old for `spec.nodes.vxlanPort`, so its Pods cannot reach those of other nodes.",
             "Upgrade the khactl package on the node, or remove the field.";
+        SERVICE_RANGE_OVERLAPS = "KHA4312",
+            "A network or route of the host lies in the Service range. A Service can get an address of that network, which Pods and \
+             nodes then cannot reach. `init` refuses this; in an existing cluster, it is a warning and an advisory.",
+            "For a new cluster, choose another `network.serviceCidr`, or pass `--service-cidr`. Otherwise renumber or remove that network.";
+        NAME_SERVER_IN_CLUSTER_RANGE = "KHA4313",
+            "A name server of the host lies in the pod or Service range, so a node would lose its way to it. `init` refuses this, and \
+             `join` does if the host has no other name server.",
+            "For a new cluster, choose another range. Otherwise give the host a name server outside both ranges.";
     }
 }

@@ -87,7 +87,7 @@ sections! {
         NAME_RESOLVES_ELSEWHERE = "KHA1127",
             "Warning: the host's name resolves to an address that the host does not have. khactl connects by address, but users \
              connect by name.",
-            "Correct `/etc/hosts` or DNS, or set `hostName` in `/etc/khactl/khad.yaml`.";
+            "Correct `/etc/hosts` or DNS, or set `hostName` in `/etc/khactl/khad.yaml` and restart khad.";
         NAMES_UNRESOLVED = "KHA1128",
             "Info: some host names do not resolve on this host. khactl does not need them to.",
             "Optionally add them to `/etc/hosts` or DNS.";

@@ -53,10 +53,16 @@ sections! {
             "Remove the field or change the mode.";
         SPEC_VIP_NETWORK_OVERLAPS = "KHA1015",
             "The VIP's network overlaps the pod or service network, so hosts would misroute traffic.",
-            "Change one of the two networks.";
+            "Choose another `network.podCidr` or `network.serviceCidr`. With `init --vip`, pass `--pod-cidr` or `--service-cidr`.";
         SPEC_BACKEND_LOOP = "KHA1016",
             "A backend loops back to the balancer: it uses the VIP, or the balancer's port on loopback.",
             "Use the hosts' own addresses.";
+        SPEC_SETTING_INEFFECTIVE = "KHA1017",
+            "Warning: another setting cancels this one, or the pod network has room for fewer than three nodes.",
+            "Change one of the settings that the message names.";
+        SPEC_VALUE_EMPTY = "KHA1018",
+            "Warning: a field is written without a value, so it has its default. For most security settings, that is off.",
+            "Write a value, or remove the field. An explicit `null` causes no warning.";
         VIP_IS_HOST_ADDRESS = "KHA1020",
             "The VIP is already one of this host's own addresses.",
             "Use a free address. If other software such as keepalived left it behind, remove it from the interface.";
@@ -78,7 +84,7 @@ sections! {
              8443`.";
         ADDRESS_FAMILY_MISMATCH = "KHA1026",
             "The host's address and the first service range are of different IP families.",
-            "Put the ranges of the host's family first in `podCidr` and `serviceCidr`, or change `advertiseAddress`.";
+            "Put the ranges of the host's family first in `podCidr` and `serviceCidr`, or change `advertiseAddress` and restart khad.";
         ADDON_CONFIG_WRONG_TYPE = "KHA1027",
             "A value in `addons.kubelet.config` or `addons.kubeProxy.config` has a type that the component cannot read.",
             "Use the form shown in the message. Numbers and booleans take no quotes, and durations need a unit.";

@@ -352,5 +352,9 @@ sections! {
         RESOURCE_EXHAUSTED = "KHA4753",
             "A member is running out of memory, file descriptors, PIDs or conntrack entries.",
             "Find what uses the resource, or raise the limit that the message names.";
+        CLOCK_SKEWED = "KHA4754",
+            "Advisory: a member's clock differs from that of the majority by five seconds or more. Its API server may reject valid \
+             tokens and certificates. The certificates that its agent signs are valid by the majority's clock.",
+            "Synchronize the clock on that host. `timedatectl` shows whether a time service runs.";
     }
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use khactl_model::releases::{DEFAULT_ETCD, DEFAULT_KUBERNETES, NEWEST};
+use khactl_model::releases::{DEFAULT_ETCD, DEFAULT_KUBERNETES, STABLE_MINOR};
 use khactl_model::spec::{AddressPrefix, KubernetesVersion, unusable_vip_address};
 
 use super::bundle::BUNDLES;
@@ -54,6 +54,12 @@ pub struct NewSpecArgs {
     /// With --nodes, enforce NetworkPolicies
     #[arg(long, requires = "nodes")]
     pub network_policy: bool,
+    /// The Pods' range, or an IPv4 and an IPv6 range with a comma between them; each node takes a /24 [default: 10.244.0.0/16]
+    #[arg(long, value_name = "CIDR")]
+    pub pod_cidr: Option<String>,
+    /// The Services' range, in the same form [default: 10.96.0.0/12]
+    #[arg(long, value_name = "CIDR")]
+    pub service_cidr: Option<String>,
 }
 
 /// A value of `--vip`.
@@ -107,7 +113,7 @@ fn release(text: &str) -> Option<KubernetesVersion> {
 /// The minor version, if a value of `--kubernetes` leaves the patch release open.
 pub fn requested_minor(text: &str) -> Option<u16> {
     if text == "stable" {
-        return Some(NEWEST.number);
+        return Some(STABLE_MINOR);
     }
     let version = release(&format!("{text}.0"))?;
     (version.major == 1).then_some(version.minor)
@@ -120,7 +126,7 @@ pub(super) fn kubernetes(text: &str) -> Result<String, String> {
         .ok_or_else(|| {
             format!(
                 "expected a version such as {DEFAULT_KUBERNETES} or v1.{}, or `stable`",
-                NEWEST.number
+                STABLE_MINOR
             )
         })
 }
@@ -164,6 +170,8 @@ mod tests {
             "khactl init --from-kubeadm b --etcd-snapshot c",
             "khactl init -f a --routed",
             "khactl init -f a --nodes",
+            "khactl init -f a --pod-cidr 10.32.0.0/16",
+            "khactl init -f a --service-cidr 10.33.0.0/16",
             "khactl init -f a --node-bundle n",
             "khactl init --vip 10.0.0.9 --node-bundle n",
             "khactl init -f a --vip 10.0.0.9",
@@ -194,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_version_may_leave_the_patch_release_open() {
-        assert_eq!(requested_minor("stable"), Some(NEWEST.number));
+        assert_eq!(requested_minor("stable"), Some(STABLE_MINOR));
         assert_eq!(kubernetes("1.36").unwrap(), "v1.36");
         assert_eq!(requested_minor("v1.36.1"), None);
         for text in ["", "v1", "v2.1", "v1.36.", "latest"] {

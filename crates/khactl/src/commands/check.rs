@@ -5,6 +5,7 @@
 
 mod api_servers;
 pub(super) mod failover;
+mod from_hosts;
 mod kubelet;
 mod metrics;
 mod pods;
@@ -31,7 +32,18 @@ use crate::output::Output;
 const CONTEXT: &str = "check the cluster";
 /// Every report has these. Those that a run does not reach are shown as skipped.
 const CHECKS: &[&str] = &[
-    "api", "pods", "logs", "exec", "network", "service", "dns", "metrics", "policy", "storage",
+    "api",
+    "pods",
+    "logs",
+    "exec",
+    "network",
+    "service",
+    "host-service",
+    "api-to-pod",
+    "dns",
+    "metrics",
+    "policy",
+    "storage",
 ];
 /// Keeps a run well within the lifetime of its certificate and its namespace.
 const TIMEOUT_MAX: Duration = Duration::from_mins(4);
@@ -118,6 +130,14 @@ async fn try_all(session: &Session, report: &mut Report) {
     report.add("network", network.await);
     let service = traffic::service(session, &clients, &pods);
     report.after(&["network"], "service", service).await;
+    let from_host = from_hosts::service(session, &pods);
+    report
+        .after(&["network", "service"], "host-service", from_host)
+        .await;
+    let from_api = from_hosts::api_servers(session, &pods);
+    report
+        .after(&["api", "network"], "api-to-pod", from_api)
+        .await;
     let dns = traffic::dns(session, &clients);
     report.after(&["network", "service"], "dns", dns).await;
     let metrics = metrics::check(session, &pods);

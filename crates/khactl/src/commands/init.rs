@@ -21,7 +21,7 @@ use crate::refusal::failure;
 
 const CHECKING: &str = "check this host";
 /// The preflight checks that `init` also enforces, and that do not depend on the bundle. Those of khanode begin with `node`.
-const HOST_CHECKS: [&str; 14] = [
+const HOST_CHECKS: [&str; 15] = [
     "spec",
     "vip",
     "address",
@@ -35,6 +35,7 @@ const HOST_CHECKS: [&str; 14] = [
     "users",
     "firewall",
     "fencing",
+    "ranges",
     "node",
 ];
 
@@ -199,8 +200,13 @@ async fn provide_bundle(
     let findings = checked.into_inner().findings;
     refuse_blocking(&findings)?;
     if output.format == Format::Table {
-        // The agent repeats the spec's warnings.
-        for found in of_host(&findings, Level::Warning).filter(|found| found.check != "spec") {
+        // The agent repeats these warnings.
+        let is_repeated = |check: &str| {
+            ["spec", "node", "firewall"]
+                .iter()
+                .any(|it| check.starts_with(it))
+        };
+        for found in of_host(&findings, Level::Warning).filter(|found| !is_repeated(&found.check)) {
             warn(&format!(
                 "{} ({}); {}",
                 found.finding, found.code, found.cure

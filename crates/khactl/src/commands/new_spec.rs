@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 
 use khactl_bundle::{BundleError, Imported, MANIFEST, Manifest, Source, Store, host_arch};
 use khactl_errors::{chain, codes};
-use khactl_model::releases::{DEFAULT_COREDNS, DEFAULT_COREDNS_SINCE, Minor};
+use khactl_model::releases::{
+    DEFAULT_COREDNS, DEFAULT_COREDNS_SINCE, DEFAULT_METRICS_SERVER, Minor,
+};
 use khactl_model::spec::{ClusterSpec, KubernetesVersion, RECOMMENDED_SECURITY};
 
 use crate::cli::{NewSpecArgs, Vip, requested_minor};
@@ -17,11 +19,13 @@ use crate::commands::input;
 use crate::failure::{self, Failure};
 
 /// Stands for the file name in messages.
-pub(super) const FILE: &str = "generated spec";
+pub(super) const FILE: &str = khactl_model::spec::GENERATED;
 const CONTEXT: &str = "generate the spec";
 /// Recorded for plain binaries without `--etcd`. A newer version would enable flags and upgrades that they may not support.
 const UNDECLARED_ETCD: &str = "3.5.30";
 const KUBEADM_COREDNS: &str = "\n    coredns: {}\n";
+const PLAIN_METRICS_SERVER: &str = "\n    metricsServer: {}\n";
+const BEFORE_NETWORK: &str = "  # Cluster DNS and Service routing.";
 const GOAWAY: &str =
     "    # Makes kept connections spread over the API servers again after one has restarted.
     apiServer:
@@ -71,7 +75,13 @@ impl NewSpec {
         if active.addons.local_storage.is_none() {
             self.yaml = self.yaml.replace(nodes::LOCAL_STORAGE, "");
         }
-        if active.addons.metrics_server.is_none() {
+        let metrics_server = active.addons.metrics_server.as_ref();
+        if metrics_server.is_none_or(|addon| addon.min_version.is_none()) {
+            self.yaml = self
+                .yaml
+                .replace(&current_metrics_server(), PLAIN_METRICS_SERVER);
+        }
+        if metrics_server.is_none() {
             self.yaml = self.yaml.replace(nodes::METRICS_SERVER, "");
         }
     }
@@ -123,7 +133,7 @@ pub(super) fn generate(
     let path = path_of(&bundle)?;
     let with = |address: fn(&Vip) -> String| {
         let addresses: Vec<_> = vips.iter().map(address).collect();
-        render(
+        let yaml = render(
             &args.name,
             &addresses,
             args.routed,
@@ -131,13 +141,35 @@ pub(super) fn generate(
             &bundle.etcd,
             path,
             &nodes,
+        );
+        yaml.replace(
+            BEFORE_NETWORK,
+            &format!("{}{BEFORE_NETWORK}", network(args)),
         )
     };
     let mut yaml = with(ToString::to_string).replace(nodes::METRICS_SERVER, &nodes::addons(args));
-    if Minor::nearest_to(&bundle.kubernetes).number >= DEFAULT_COREDNS_SINCE
-        && !node_bundle.as_ref().is_some_and(nodes::has_other_coredns)
-    {
-        yaml = yaml.replace(KUBEADM_COREDNS, &current_coredns());
+    if Minor::nearest_to(&bundle.kubernetes).number >= DEFAULT_COREDNS_SINCE {
+        for (image, tag, plain, current) in [
+            (
+                "coredns",
+                DEFAULT_COREDNS,
+                KUBEADM_COREDNS,
+                current_coredns(),
+            ),
+            (
+                "metrics-server",
+                DEFAULT_METRICS_SERVER,
+                PLAIN_METRICS_SERVER,
+                current_metrics_server(),
+            ),
+        ] {
+            if !node_bundle
+                .as_ref()
+                .is_some_and(|bundle| nodes::has_other_image(bundle, image, tag))
+            {
+                yaml = yaml.replace(plain, &current);
+            }
+        }
     }
     if args.routed {
         validate(&yaml)?;
@@ -170,6 +202,29 @@ pub(super) fn of_rerun(args: &NewSpecArgs, active: &str) -> Option<NewSpecArgs> 
 
 fn current_coredns() -> String {
     format!("\n    coredns: {{minVersion: {DEFAULT_COREDNS}}}\n")
+}
+
+fn current_metrics_server() -> String {
+    format!("\n    metricsServer: {{minVersion: {DEFAULT_METRICS_SERVER}}}\n")
+}
+
+/// The section with the ranges that the options name, or else a comment that shows the defaults.
+fn network(args: &NewSpecArgs) -> String {
+    let ranges = [
+        ("podCidr", &args.pod_cidr),
+        ("serviceCidr", &args.service_cidr),
+    ];
+    let fields: Vec<String> = (ranges.into_iter())
+        .filter_map(|(name, range)| Some(format!("{name}: {}", quoted(range.as_ref()?))))
+        .collect();
+    let section = if fields.is_empty() {
+        "# network: {podCidr: 10.244.0.0/16, serviceCidr: 10.96.0.0/12}".to_owned()
+    } else {
+        format!("network: {{{}}}", fields.join(", "))
+    };
+    format!(
+        "  # These ranges must not overlap any network that the hosts use, and cannot be changed later.\n  {section}\n"
+    )
 }
 
 fn path_of(bundle: &Bundle) -> Result<&str, Failure> {
@@ -432,6 +487,8 @@ mod tests {
             node_bundle: None,
             no_local_storage: false,
             network_policy: false,
+            pod_cidr: None,
+            service_cidr: None,
         };
         let active =
             rendered("prod", store.path().join("v1.34.3").to_str().unwrap()).replace(GOAWAY, "");
@@ -443,6 +500,24 @@ mod tests {
         assert_eq!(normal(&rerun.yaml), normal(&active));
         let later = of_rerun(&args, &active.replace("v1.34.3", "v1.34.13")).unwrap();
         assert_eq!(later.kubernetes.as_deref(), Some("v1.34.13"));
+
+        let ranges = |pods: &str| NewSpecArgs {
+            pod_cidr: Some(pods.to_owned()),
+            service_cidr: Some("172.28.0.0/16".to_owned()),
+            ..later.clone()
+        };
+        let spec = ClusterSpec::parse(
+            &generate(&vips, &ranges("172.16.0.0/14"), None)
+                .unwrap()
+                .yaml,
+        )
+        .unwrap();
+        assert_eq!(spec.node_capacity(), 1_024);
+        assert_eq!(spec.dns_address().to_string(), "172.28.0.10");
+        let refusal = generate(&vips, &ranges("10.77.0.0/16"), None)
+            .err()
+            .unwrap();
+        assert!(refusal.advice.contains("--pod-cidr"), "{refusal}");
     }
 
     #[test]

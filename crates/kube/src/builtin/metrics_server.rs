@@ -26,7 +26,7 @@ pub(super) fn objects(
     let image = addon
         .image
         .clone()
-        .unwrap_or_else(|| image(inputs.spec, version));
+        .unwrap_or_else(|| image(inputs.spec, addon, version));
     let labels = json!({"k8s-app": NAME});
     let mut template = json!({"metadata": {"labels": labels}, "spec": pod(&image)});
     customize(
@@ -112,12 +112,18 @@ fn permissions() -> Vec<Value> {
 }
 
 /// A release that supports the Kubernetes minor. As for CoreDNS, a mirror holds the image without the extra directory.
-fn image(spec: &ClusterSpec, version: KubernetesVersion) -> String {
-    let tag = match version.minor {
+fn image(spec: &ClusterSpec, addon: &MetricsServerSpec, version: KubernetesVersion) -> String {
+    let usual = match version.minor {
         31.. => "v0.8.1",
         27..=30 => "v0.7.2",
         _ => "v0.6.4",
     };
+    let is_newer = |least: &&str| KubernetesVersion::parse(least) > KubernetesVersion::parse(usual);
+    let tag = addon
+        .min_version
+        .as_deref()
+        .filter(is_newer)
+        .unwrap_or(usual);
     match spec.addons.repository() {
         IMAGE_REPOSITORY => format!("{IMAGE_REPOSITORY}/{NAME}/{NAME}:{tag}"),
         mirror => format!("{mirror}/{NAME}:{tag}"),

@@ -57,12 +57,9 @@ echo 'nameserver 10.77.0.200' >/etc/resolv.conf
 printf '127.0.0.1 localhost\n::1 localhost\n%s %s\n' "$address" "$HOSTNAME" >/etc/hosts
 md5sum <<<"$HOSTNAME" | cut -c-32 >/etc/machine-id
 
-# Lab hosts have no default route, so Services need one of their own.
-ip route add 10.96.0.0/12 dev eth0 src "$address"
 mkdir /run/node
 
 if $AGENT; then
-  [ ! -d /proc/sys/net/ipv6 ] || ip route add fd96::/108 dev eth0
   # The machine may have no iptables, but kube-proxy's image has.
   if [ ! -e /var/lib/lab-iptables/unpacked ]; then
     mkdir -p /var/lib/lab-iptables
@@ -77,6 +74,8 @@ if $AGENT; then
   exit
 fi
 
+# Lab hosts have no default route, and only khactl's own pod network adds one for Services.
+ip route add 10.96.0.0/12 dev eth0 src "$address"
 # The Pods of 10.77.0.N are in 10.244.N.0/24.
 echo 1 >/proc/sys/net/ipv4/ip_forward
 for node; do [ "$node" = "$address" ] || echo "route add 10.244.${node##*.}.0/24 via $node"; done | ip -batch -

@@ -1,4 +1,6 @@
 //! Releases the lease, by these rules of docs/internals/lease.md: on expiry (P7), after an abandoned round (P8), and in a handover (P9).
+//!
+//! A release that no operator has asked for is the automatic action `release-vip`.
 
 use super::{PROPOSES_MAX, Phase, Proposer, Round, Step};
 use crate::timing::RECLAIM;

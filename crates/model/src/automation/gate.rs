@@ -39,8 +39,8 @@ pub struct HeldBack {
     pub reason: String,
 }
 
-/// The right to one attempt. Executors take it, and only [`Gate::permit`] makes it.
-#[derive(Debug, PartialEq, Eq)]
+/// The right to one attempt. Only [`Gate::permit`] makes it, and a disruptive effect contains it.
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct Permit {
     action: Action,
@@ -53,6 +53,10 @@ impl Permit {
         self.action
     }
 
+    pub fn subject(&self) -> &str {
+        &self.subject
+    }
+
     pub fn evidence(&self) -> &str {
         &self.evidence
     }
@@ -61,6 +65,35 @@ impl Permit {
     pub fn into_event(self, at_ms: i64, host: &str, message: impl Into<String>) -> Event {
         self.action
             .event(at_ms, host, message.into(), self.evidence)
+    }
+}
+
+/// On whose authority an effect is taken, if it can be both a step of an operator's command and an automatic action.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Mandate {
+    Operator,
+    Gate(Permit),
+}
+
+impl Mandate {
+    pub fn permit(&self) -> Option<&Permit> {
+        match self {
+            Self::Operator => None,
+            Self::Gate(permit) => Some(permit),
+        }
+    }
+}
+
+/// A host's gate together with its current policy and time, as a planner sees it.
+pub trait Gatekeeper: std::fmt::Debug + Sync {
+    /// Asks the gate. `khactl automation` shows a refused action for as long as it is asked for every few seconds.
+    fn permit(&self, action: Action, subject: &str, evidence: &str) -> Option<Permit>;
+}
+
+/// Refuses everything, for a plan that is never executed.
+impl Gatekeeper for () {
+    fn permit(&self, _: Action, _: &str, _: &str) -> Option<Permit> {
+        None
     }
 }
 
@@ -182,7 +215,7 @@ impl Gate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::automation::{Class, InPause, Switch};
+    use crate::automation::{Class, InPause, Needs, Switch};
 
     fn admitted(gate: &mut Gate, action: Action, seconds: std::ops::Range<u64>) -> Vec<u64> {
         seconds
@@ -246,6 +279,18 @@ mod tests {
             );
             assert!(
                 rule.in_pause == InPause::Continues || rule.event.is_some(),
+                "{rule:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_action_without_a_permit_claims_nothing_that_only_the_gate_enforces() {
+        let rules = Action::ALL.iter().map(|action| action.rule());
+        for rule in rules.filter(|rule| rule.needs == Needs::NoPermit) {
+            assert_eq!(rule.in_pause, InPause::Continues, "{rule:?}");
+            assert!(
+                matches!(rule.limit, Limit::None | Limit::Own(_)),
                 "{rule:?}"
             );
         }

@@ -129,6 +129,10 @@ pub struct MetricsServerSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(example = &"registry.k8s.io/metrics-server/metrics-server:v0.8.1"))]
     pub image: Option<String>,
+    /// The release to run unless the one that matches the Kubernetes minor is newer. `image` overrides it. Requires feature level 5.
+    #[serde(rename = "minVersion", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(example = &"v0.9.0"))]
+    pub min_version: Option<String>,
     /// The number of Pods. Each one reads every kubelet.
     #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 10), extend("default" = 2)))]
     pub replicas: u8,
@@ -297,6 +301,7 @@ fn metrics_server(r: &mut Reader, addons: &Fields<'_>) -> Option<MetricsServerSp
     let known = [
         "enabled",
         "image",
+        "minVersion",
         "replicas",
         "resources",
         "tolerations",
@@ -307,6 +312,7 @@ fn metrics_server(r: &mut Reader, addons: &Fields<'_>) -> Option<MetricsServerSp
     let addon = MetricsServerSpec {
         enabled: r.value(&section, "enabled", true, scalars::flag),
         image: r.optional(&section, "image", image),
+        min_version: r.optional(&section, "minVersion", release),
         replicas: r.value(&section, "replicas", 2, replicas),
         resources: pod_settings::resources(r, &section),
         tolerations: pod_settings::tolerations(r, &section),
@@ -384,7 +390,7 @@ fn image(scalar: Scalar<'_>) -> Result<String, Refusal> {
     Ok(text.to_owned())
 }
 
-/// CoreDNS writes its versions as Kubernetes does.
+/// CoreDNS and metrics-server write their versions as Kubernetes does.
 fn release(scalar: Scalar<'_>) -> Result<String, Refusal> {
     let numbers = scalar.text.strip_prefix('v').unwrap_or(scalar.text);
     KubernetesVersion::parse(&format!("v{numbers}"))

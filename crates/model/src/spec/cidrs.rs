@@ -87,6 +87,29 @@ impl ClusterSpec {
         flag.and_then(|text| Cidrs::of_flag(text))
             .unwrap_or(self.network.pod_cidr)
     }
+
+    /// How many nodes can get a range of the pod network.
+    pub fn node_capacity(&self) -> u64 {
+        let arguments = &self.control_plane.controller_manager.extra_args;
+        let of = |range: AddressPrefix| {
+            let (flag, default) = if range.address().is_ipv4() {
+                ("node-cidr-mask-size-ipv4", 24)
+            } else {
+                ("node-cidr-mask-size-ipv6", 64)
+            };
+            let size = arguments
+                .get(flag)
+                .or_else(|| arguments.get("node-cidr-mask-size"));
+            let size: u8 = size.and_then(|text| text.parse().ok()).unwrap_or(default);
+            size.checked_sub(range.prefix())
+                .map_or(0, |bits| 1 << bits.min(32))
+        };
+        self.effective_pod_cidr()
+            .ranges()
+            .map(of)
+            .min()
+            .unwrap_or(0)
+    }
 }
 
 /// Reads `a`, `a,b` or `[a, b]`.

@@ -122,7 +122,7 @@ impl ControlPlaneSpec {
     }
 }
 
-/// Reads a component's `extraArgs`: a mapping, or kubeadm's list of `{name, value}`.
+/// Reads a component's `extraArgs`: a mapping, or a list of `{name, value}` or `name=value`.
 ///
 /// In both forms the position of a flag is recorded as `extraArgs.NAME`, where later checks look for it.
 pub(super) fn arguments(r: &mut Reader, section: &Fields<'_>) -> ExtraArgs {
@@ -188,27 +188,37 @@ fn mapped_flags(
     read
 }
 
-/// Reads kubeadm's list, in which a repeated name is a repeated flag.
+/// Reads a list, in which a repeated name is a repeated flag.
 fn listed_flags(r: &mut Reader, items: &[Node], path: &str) -> BTreeMap<String, Vec<String>> {
-    const ADVICE: &str = "Write each entry as {name: FLAG, value: VALUE}.";
+    const ADVICE: &str = "Write each entry as FLAG=VALUE, or as {name: FLAG, value: VALUE}.";
     let known: &[&str] = &["name", "value"];
     let mut read: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
         let item_path = format!("{path}[{index}]");
-        if !matches!(item.value, Value::Map(_)) {
+        let flag = if matches!(item.value, Value::Map(_)) {
+            let entry = r.entries(Some(item), item_path, Some(known));
+            let name = r.required(&entry, "name", ADVICE, scalars::argument_name);
+            name.zip(r.required(&entry, "value", ADVICE, scalars::text))
+        } else {
             r.positions.record(&item_path, item.position);
-            r.problem(
-                &item_path,
-                Code::Malformed,
-                "expected a mapping with name and value",
-                ADVICE,
-            );
-            continue;
-        }
-        let entry = r.entries(Some(item), item_path, Some(known));
-        let name = r.required(&entry, "name", ADVICE, scalars::argument_name);
-        let value = r.required(&entry, "value", ADVICE, scalars::text);
-        if let (Some(name), Some(value)) = (name, value) {
+            r.scalar(item, &item_path, |scalar| {
+                let parts = scalar.text.split_once('=');
+                let (name, value) =
+                    parts.ok_or_else(|| Refusal::malformed("has no value", ADVICE))?;
+                let name = scalars::argument_name(Scalar {
+                    text: name,
+                    ..scalar
+                })?;
+                Ok((
+                    name,
+                    scalars::text(Scalar {
+                        text: value,
+                        ..scalar
+                    })?,
+                ))
+            })
+        };
+        if let Some((name, value)) = flag {
             r.positions.record(&format!("{path}.{name}"), item.position);
             read.entry(name).or_default().push(value);
         }

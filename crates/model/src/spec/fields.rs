@@ -225,7 +225,26 @@ impl Reader {
                 );
                 continue;
             }
-            self.positions.record(&path, value.position);
+            // The parser places a missing value at the next token, which may be lines away.
+            let is_empty = value.is_null() && value.text() != Some("null");
+            self.positions.record(
+                &path,
+                if is_empty {
+                    key.position
+                } else {
+                    value.position
+                },
+            );
+            // An add-on is turned on by naming it.
+            if is_empty && known.is_some() && fields.path != "spec.addons" {
+                let message = "it has no value, so its default applies".to_owned();
+                self.warning(
+                    &path,
+                    Code::Empty,
+                    message,
+                    "Write a value, or remove the field.".to_owned(),
+                );
+            }
             fields.entries.insert(text, value);
         }
         fields
@@ -275,21 +294,41 @@ impl Reader {
         }
     }
 
-    /// A list, or a single value as a list of one. Invalid items are left out.
+    /// A list, or values with commas between them. Invalid items are left out.
     pub(crate) fn list<T>(
         &mut self,
         fields: &Fields<'_>,
         name: &str,
-        parse: impl FnMut(Scalar<'_>) -> Result<T, Refusal>,
+        mut parse: impl FnMut(Scalar<'_>) -> Result<T, Refusal>,
     ) -> Option<Vec<T>> {
         let node = fields.node(name)?;
-        if !matches!(node.value, Value::Scalar { .. }) {
+        let Value::Scalar { text, plain } = &node.value else {
             return self.sequence(fields, name, parse);
-        }
+        };
         let path = fields.path(name);
-        let value = self.scalar(node, &path, parse)?;
-        self.positions.keep_item(&path, path.clone());
-        Some(vec![value])
+        // A comma is part of the value in quotes, and may be part of a URL or a distinguished name.
+        let parts: Vec<&str> = if *plain && !text.contains(['=', '?']) {
+            text.split(',')
+                .map(str::trim)
+                .filter(|part| !part.is_empty())
+                .collect()
+        } else {
+            vec![text]
+        };
+        let mut values = Vec::new();
+        for text in parts {
+            match parse(Scalar {
+                text,
+                plain: *plain,
+            }) {
+                Ok(value) => {
+                    values.push(value);
+                    self.positions.keep_item(&path, path.clone());
+                }
+                Err(refusal) => self.refuse(&path, text, refusal),
+            }
+        }
+        (!values.is_empty()).then_some(values)
     }
 
     /// A list for which a single value would be ambiguous, such as a command line. Invalid items are left out.

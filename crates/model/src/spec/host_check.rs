@@ -208,7 +208,7 @@ impl Check<'_> {
                 Code::HostFamilyMismatch,
                 format!("the service network {services} and this host's address {own} are in different IP \
                     families, which prevents kube-apiserver from starting"),
-                "Put ranges of the host's family first in podCidr and serviceCidr, or set advertiseAddress in /etc/khactl/khad.yaml.",
+                "Put ranges of the host's family first in podCidr and serviceCidr (--pod-cidr and --service-cidr of `khactl init --vip`), or set advertiseAddress in /etc/khactl/khad.yaml and restart khad.",
             );
         }
         let network = &self.spec.network;
@@ -219,8 +219,10 @@ impl Check<'_> {
             if cidr.contains(own) {
                 let message =
                     format!("the {whose} network {cidr} contains this host's address {own}");
-                let advice = "Use a network that contains no host or client address.";
-                self.problem(path, Code::HostInsideClusterNetwork, message, advice);
+                let advice = format!(
+                    "Choose a range that contains no host or client: set {path}, or pass --{whose}-cidr to `khactl init --vip`."
+                );
+                self.problem(path, Code::HostInsideClusterNetwork, message, &advice);
             }
         }
     }

@@ -152,7 +152,7 @@ pub(crate) fn check_arguments(
     }
 }
 
-/// Reads `15s` or `500ms`; ten minutes at the most.
+/// Reads a duration such as `15s`, `500ms` or `1m30s`, of at most ten minutes.
 fn time(low_ms: u32) -> impl Fn(Scalar<'_>) -> Result<u32, Refusal> {
     const HIGH_MS: u32 = 600_000;
     move |scalar| {
@@ -162,17 +162,11 @@ fn time(low_ms: u32) -> impl Fn(Scalar<'_>) -> Result<u32, Refusal> {
             duration_text(HIGH_MS)
         );
         let advice = format!("Write {range}, for example 15s or 500ms.");
-        let (digits, unit_ms) = match scalar.text.strip_suffix("ms") {
-            Some(digits) => (digits, 1),
-            None => (scalar.text.strip_suffix('s').unwrap_or(""), 1_000),
-        };
-        if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        let Some(ms) = super::units::duration_ms(scalar.text) else {
             return Err(Refusal::malformed("is not a duration with a unit", advice));
-        }
-        digits
-            .parse::<u32>()
+        };
+        u32::try_from(ms)
             .ok()
-            .and_then(|number| number.checked_mul(unit_ms))
             .filter(|ms| (low_ms..=HIGH_MS).contains(ms))
             .ok_or_else(|| Refusal::out_of_range(format!("is not {range}"), advice))
     }
@@ -248,7 +242,7 @@ mod tests {
                 Code::Malformed,
             ),
             (
-                "leaderElection: {retryPeriod: 1m}",
+                "leaderElection: {retryPeriod: soon}",
                 "leaderElection.retryPeriod",
                 Code::Malformed,
             ),

@@ -60,12 +60,36 @@ fn a_lenient_form_equals_the_clean_form() {
             ARGS,
             "[{name: service-account-issuer, value: b}, {name: v, value: '2'}, {name: --service-account-issuer, value: a}]",
         ),
+        ("failback: true", "failback: 'true'"),
+        (
+            ARGS,
+            "[--v=2, service-account-issuer=b, service-account-issuer=a]",
+        ),
+        (
+            ARGS,
+            "{<<: [{v: 2}, {v: 3, service-account-issuer: c}], service-account-issuer: [b, a]}",
+        ),
+        (
+            "{name: prod}",
+            "{name: prod, labels: {team: a}, annotations: {b: c}}",
+        ),
         ("# end", "---"),
         ("# end", "---\n# nothing\n---"),
         ("apiVersion", "---\n---\napiVersion"),
     ] {
         same(clean, clean, lenient);
     }
+    same("[api.test]", "[api.test, b.test]", "api.test, b.test");
+    same(
+        "# end",
+        "  repair: {minInterval: 90s}",
+        "  repair: {minInterval: 1m30s}",
+    );
+    same(
+        "# end",
+        "    scheduler: {extraArgs: {v: 4}}\n    controllerManager: {extraArgs: {v: 4}}",
+        "    scheduler: &loud {extraArgs: {v: 4}}\n    controllerManager: *loud",
+    );
     same(VIP, "[10.78.0.101/22]", "10.78.0.101");
     same(
         VIP,
@@ -81,12 +105,11 @@ fn an_ambiguous_form_is_an_error_with_line_and_column() {
         (VIP, "10.80.0.100", Code::Malformed, 6, 16),
         (VIP, "[10.79.0.100]", Code::Malformed, 6, 17),
         ("failback: true", "failback: yes", Code::Malformed, 7, 15),
-        ("failback: true", "failback: 'true'", Code::Malformed, 7, 15),
         ("[/bin/true]", "/bin/test -e /a", Code::Malformed, 16, 44),
         (ARGS, "{v: 2, --v: 3}", Code::Duplicate, 15, 30),
         (ARGS, "[{value: a}]", Code::Missing, 15, 19),
         (ARGS, "[{name: v}]", Code::Missing, 15, 19),
-        (ARGS, "[--v=2]", Code::Malformed, 15, 19),
+        (ARGS, "[--v]", Code::Malformed, 15, 19),
         (ARGS, "{--secure-port: 1}", Code::Exclusive, 15, 34),
         (
             ARGS,
@@ -100,5 +123,46 @@ fn an_ambiguous_form_is_an_error_with_line_and_column() {
         let problems = parse(from, to).unwrap_err().problems;
         let found: Vec<_> = problems.iter().map(|p| (p.code, p.position)).collect();
         assert_eq!(found, [(code, Position { line, column })], "{to}");
+    }
+}
+
+#[test]
+fn a_setting_without_a_value_or_without_an_effect_is_named() {
+    for (lines, path, code) in [
+        (
+            "  security:\n    encryptSecrets:\n    audit: true",
+            "spec.security.encryptSecrets",
+            Code::Empty,
+        ),
+        (
+            "  nodes: {bundle: /n, protectHosts: }",
+            "spec.nodes.protectHosts",
+            Code::Empty,
+        ),
+        (
+            "  network: {podCidr: 10.244.0.0/24}",
+            "spec.network.podCidr",
+            Code::Ineffective,
+        ),
+        (
+            "  failover: {lostNodes: report}\n  nodes: {bundle: /n, fencing: {command: [/bin/off]}}",
+            "spec.nodes.fencing",
+            Code::Ineffective,
+        ),
+        (
+            "  addons: {coredns: }\n  security: {audit: null}",
+            "",
+            Code::Empty,
+        ),
+    ] {
+        let spec = parse("# end", lines).unwrap_or_else(|problems| panic!("{problems}"));
+        let found: Vec<_> = spec
+            .warnings()
+            .iter()
+            .map(|it| (it.path.as_str(), it.code))
+            .collect();
+        let mut expected = vec![("spec.vip.failback", Code::Ineffective)];
+        expected.extend((!path.is_empty()).then_some((path, code)));
+        assert_eq!(found, expected, "{lines}");
     }
 }

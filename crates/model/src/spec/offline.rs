@@ -7,7 +7,7 @@ use super::{AddressPrefix, ClusterSpec, KnownNetworks, Problem, SpecProblems, re
 /// A spec that passes every check that needs only its text.
 #[derive(Debug)]
 pub struct OfflineSpec {
-    /// The canonical text. A VIP that was written without a prefix still has none.
+    /// The canonical text. A VIP that was written without a prefix still has none, and a minor version stays one.
     pub yaml: String,
     pub warnings: Vec<Problem>,
 }
@@ -15,6 +15,9 @@ pub struct OfflineSpec {
 impl OfflineSpec {
     /// A VIP without a prefix is checked in the smallest network that it can be in, so that the assumption causes no error.
     pub fn parse(text: &str) -> Result<Self, SpecProblems> {
+        let mut first = None;
+        let completed = super::complete_version(text, |_, release| Some(*first.insert(release)));
+        let text = completed.as_deref().unwrap_or(text);
         let vips = reading::read(text, everywhere()).spec.vip.addresses;
         let bare = vips.iter().filter(|vip| vip.prefix() == 1);
         let assumed: Vec<_> = bare
@@ -35,8 +38,13 @@ impl OfflineSpec {
             }
             refusal
         })?;
+        let mut yaml = as_written(&spec.to_yaml());
+        if let Some(first) = first {
+            let minor = format!("kubernetesVersion: v{}.{}", first.major, first.minor);
+            yaml = yaml.replacen(&format!("{minor}.0"), &minor, 1);
+        }
         Ok(Self {
-            yaml: as_written(&spec.to_yaml()),
+            yaml,
             warnings: spec.warnings().to_vec(),
         })
     }

@@ -7,6 +7,9 @@ use serde::Serialize;
 
 use super::Position;
 
+/// The file name of a spec that `khactl init --vip` has generated. No user has that text, so messages give no position in it.
+pub const GENERATED: &str = "generated spec";
+
 /// The stable number of a kind of problem; each has a row in `docs/errors.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(into = "String")]
@@ -45,6 +48,10 @@ pub enum Code {
     VipInsideClusterNetwork,
     /// KHA1016: a backend that leads back to the balancer itself.
     BackendIsBalancer,
+    /// KHA1017, a warning: a setting that cannot have the effect that it suggests.
+    Ineffective,
+    /// KHA1018, a warning: a field without a value.
+    Empty,
     /// KHA1020: the VIP is an address that this host has already.
     VipIsHostAddress,
     /// KHA1021: the VIP lies in no network of the interface.
@@ -86,6 +93,8 @@ impl Code {
             Self::ModeConflict => codes::SPEC_WRONG_MODE,
             Self::VipInsideClusterNetwork => codes::SPEC_VIP_NETWORK_OVERLAPS,
             Self::BackendIsBalancer => codes::SPEC_BACKEND_LOOP,
+            Self::Ineffective => codes::SPEC_SETTING_INEFFECTIVE,
+            Self::Empty => codes::SPEC_VALUE_EMPTY,
             Self::VipIsHostAddress => codes::VIP_IS_HOST_ADDRESS,
             Self::VipOutsideNetwork => codes::VIP_OUTSIDE_NETWORK,
             Self::InterfaceMissing => codes::INTERFACE_NOT_FOUND,
@@ -132,11 +141,21 @@ impl Problem {
     /// The position, field, message and code, for output that shows the advice separately.
     pub fn without_advice(&self) -> String {
         let Position { line, column } = self.position;
+        format!("{line}:{column}: {}", self.without_position())
+    }
+
+    /// The same after the file's name.
+    pub fn in_file(&self, file: &str) -> String {
+        if file == GENERATED {
+            self.without_position()
+        } else {
+            format!("{file}:{}", self.without_advice())
+        }
+    }
+
+    fn without_position(&self) -> String {
         let separator = if self.path.is_empty() { "" } else { ": " };
-        format!(
-            "{line}:{column}: {}{separator}{} ({})",
-            self.path, self.message, self.code
-        )
+        format!("{}{separator}{} ({})", self.path, self.message, self.code)
     }
 }
 
@@ -186,7 +205,7 @@ impl fmt::Display for SpecProblems {
             if index > 0 {
                 f.write_str("\n")?;
             }
-            write!(f, "{}:{problem}", self.file)?;
+            write!(f, "{}. {}", problem.in_file(&self.file), problem.advice)?;
         }
         Ok(())
     }

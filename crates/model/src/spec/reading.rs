@@ -46,7 +46,11 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         format!("Begin the file with \"apiVersion: {API_VERSION}\" and \"kind: {KIND}\".");
     r.required(&top, "apiVersion", &kind_advice, constant(API_VERSION));
     r.required(&top, "kind", &kind_advice, constant(KIND));
-    let metadata = r.section(&top, "metadata", &["name"]);
+    let metadata = r.section(&top, "metadata", &["name", "labels", "annotations"]);
+    // Other tools add these to any manifest. khactl does not store them.
+    for name in ["labels", "annotations"] {
+        r.map(&metadata, name, scalars::text, |_| Ok(()));
+    }
     let name = r.required(
         &metadata,
         "name",

@@ -61,12 +61,11 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> RepairSpec {
 }
 
 pub(super) fn interval(scalar: Scalar<'_>) -> Result<u32, Refusal> {
-    let text = scalar.text;
-    let advice = "Write a whole number with the unit s, m or h, from 1s to 24h, such as 10m.";
-    let seconds = UNITS.iter().find_map(|(unit, size)| {
-        let count: u32 = text.strip_suffix(unit)?.parse().ok()?;
-        Some(count.saturating_mul(*size))
-    });
+    let advice =
+        "Write whole numbers with the units h, m and s, from 1s to 24h, such as 10m or 1m30s.";
+    let whole =
+        super::units::duration_ms(scalar.text).filter(|ms| ms % 1_000 == 0 || *ms == u64::MAX);
+    let seconds = whole.map(|ms| u32::try_from(ms / 1_000).unwrap_or(u32::MAX));
     match seconds {
         Some(seconds @ 1..=INTERVAL_MAX_S) => Ok(seconds),
         Some(_) => Err(Refusal::out_of_range(

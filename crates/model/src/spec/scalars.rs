@@ -25,12 +25,12 @@ pub(crate) fn text(scalar: Scalar<'_>) -> Result<String, Refusal> {
 }
 
 pub(crate) fn flag(scalar: Scalar<'_>) -> Result<bool, Refusal> {
-    match (scalar.text, scalar.plain) {
-        ("true" | "True" | "TRUE", true) => Ok(true),
-        ("false" | "False" | "FALSE", true) => Ok(false),
+    match scalar.text {
+        "true" | "True" | "TRUE" => Ok(true),
+        "false" | "False" | "FALSE" => Ok(false),
         _ => Err(Refusal::malformed(
             "is neither true nor false",
-            "Write true or false, without quotes.",
+            "Write true or false.",
         )),
     }
 }
@@ -252,7 +252,7 @@ pub(crate) fn kubernetes_version(scalar: Scalar<'_>) -> Result<KubernetesVersion
     let version = KubernetesVersion::parse(&format!("v{numbers}")).ok_or_else(|| {
         Refusal::malformed(
             "is not a released version",
-            "Write it as vMAJOR.MINOR.PATCH, for example v1.34.3.",
+            "Write it as vMAJOR.MINOR.PATCH, for example v1.34.3. A minor version is enough if the bundle is on this host and has it.",
         )
     })?;
     if version < OLDEST || version.major > 1 {

@@ -36,3 +36,23 @@ pub(super) fn is_duration(text: &str) -> bool {
     }
     unsigned == "0"
 }
+
+/// The milliseconds of a duration of whole numbers with units, such as `1m30s` or `500ms`.
+pub(super) fn duration_ms(text: &str) -> Option<u64> {
+    const UNITS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
+    let (mut rest, mut total) = (text, 0_u64);
+    loop {
+        let (digits, suffix) = rest.split_at(
+            rest.find(|c: char| !c.is_ascii_digit())
+                .filter(|at| *at > 0)?,
+        );
+        let (next, unit_ms) = UNITS
+            .into_iter()
+            .find_map(|(unit, ms)| Some((suffix.strip_prefix(unit)?, ms)))?;
+        total = total.saturating_add(digits.parse().unwrap_or(u64::MAX).saturating_mul(unit_ms));
+        if next.is_empty() {
+            return Some(total);
+        }
+        rest = next;
+    }
+}

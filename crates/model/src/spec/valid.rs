@@ -42,6 +42,7 @@ impl ClusterSpec {
         validation::validate(&read.spec, reader);
         component_config::validate(&read.spec, reader);
         super::addons::validate(&read.spec, reader);
+        super::ineffective::warn(&read.spec, reader);
         if !reader.problems.is_empty()
             && let Some(problem) = pasted::kubeadm_configuration(text)
         {
@@ -53,8 +54,10 @@ impl ClusterSpec {
     }
 
     /// Reads the fields on a machine outside the hosts' network, without the rules that relate them. A VIP without a prefix gets an
-    /// arbitrary one.
+    /// arbitrary one, and a minor version stands for its first release.
     pub fn read_fields(text: &str) -> Result<Self, SpecProblems> {
+        let assumed = super::complete_version(text, |_, first| Some(first));
+        let text = assumed.as_deref().unwrap_or(text);
         let mut read = reading::read(text, super::offline::everywhere());
         pasted::report_invisible_characters(text, &mut read.reader);
         without_problems(read).map(|read| read.spec)
@@ -66,6 +69,9 @@ impl ClusterSpec {
         let mut read = reading::read(text, KnownNetworks::default());
         let problems = &mut read.reader.problems;
         problems.retain(|problem| problem.code != Code::Exclusive);
+        read.reader
+            .warnings
+            .retain(|warning| warning.code != Code::Empty);
         without_problems(read)
     }
 }
@@ -188,11 +194,18 @@ impl ValidSpec {
         self
     }
 
-    /// The same with the `addons.coredns.minVersion` of `earlier`, unless it has its own.
+    /// The same with the add-ons' `minVersion` of `earlier`, unless it has its own.
     #[must_use]
-    pub fn with_coredns_version_of(mut self, earlier: &ClusterSpec) -> Self {
+    pub fn with_addon_versions_of(mut self, earlier: &ClusterSpec) -> Self {
         if let (Some(own), Some(earlier)) = (&mut self.spec.addons.coredns, &earlier.addons.coredns)
             && own.min_version.is_none()
+        {
+            own.min_version.clone_from(&earlier.min_version);
+        }
+        if let (Some(own), Some(earlier)) = (
+            &mut self.spec.addons.metrics_server,
+            &earlier.addons.metrics_server,
+        ) && own.min_version.is_none()
         {
             own.min_version.clone_from(&earlier.min_version);
         }
@@ -275,7 +288,11 @@ impl Serialize for ValidSpec {
         Document {
             api_version: API_VERSION,
             kind: KIND,
-            metadata: Metadata { name },
+            metadata: Metadata {
+                name,
+                labels: None,
+                annotations: None,
+            },
             spec: Body {
                 vip,
                 balancer,
@@ -324,6 +341,20 @@ struct Metadata<'a> {
     /// The cluster name. A DNS label: 1 to 63 lowercase letters, digits and dashes.
     #[cfg_attr(feature = "schema", schemars(example = &"prod"))]
     name: &'a str,
+    /// Labels for other tools. khactl does not store them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(
+        feature = "schema",
+        schemars(default, with = "BTreeMap<String, String>")
+    )]
+    labels: Option<BTreeMap<String, String>>,
+    /// Annotations for other tools. khactl does not store them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(
+        feature = "schema",
+        schemars(default, with = "BTreeMap<String, String>")
+    )]
+    annotations: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Serialize)]

@@ -391,8 +391,9 @@ fn vips_against(
                     [&vip_path, path],
                     Code::VipInsideClusterNetwork,
                     format!("the network of {vip} overlaps the {whose} network {network} ({path})"),
-                    "The hosts' network must not overlap the cluster networks: change one of the two."
-                        .to_owned(),
+                    format!(
+                        "Choose a range outside the hosts' network: set {path}, or pass --{whose}-cidr to `khactl init --vip`."
+                    ),
                 );
             }
         }

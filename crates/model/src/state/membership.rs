@@ -109,7 +109,7 @@ impl ClusterState {
                         "a host named {} is already a member, at {}",
                         host.name, host.address
                     ),
-                    "give the new host another name (hostName in its /etc/khactl/khad.yaml), or remove the old one first",
+                    "set another hostName in the new host's /etc/khactl/khad.yaml and run `systemctl restart khad` there, or remove the old host first",
                 ))
             };
         }

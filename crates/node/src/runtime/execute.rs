@@ -15,20 +15,20 @@ use crate::{
 };
 
 impl Runtime {
-    /// Adds the failures to the plan's problems, and takes the permits that it uses from its actions.
+    /// Adds the failures to the plan's problems. Returns the effects that a failure has prevented.
     pub(super) async fn execute_all(
         &mut self,
         desired: &Desired,
         observed: &Observation,
         plan: &mut Plan,
-    ) {
+    ) -> Vec<Effect> {
         let mut reported = false;
-        for effect in &plan.effects {
-            let position = plan.actions.iter().position(|one| one.effect == *effect);
-            let action = position.map(|index| plan.actions.remove(index));
-            let mut event = action.map(|one| one.permit.into_event(0, "", one.message));
+        for (index, effect) in plan.effects.iter().enumerate() {
+            let action = effect.action();
+            let mut event =
+                action.map(|(permit, message)| permit.clone().into_event(0, "", message));
             // A rebuild counts even if it fails, or khanode ends during it.
-            if let Some(event) = event.take_if(|_| *effect == Effect::ResetRuntime) {
+            if let Some(event) = event.take_if(|_| matches!(effect, Effect::ResetRuntime(_))) {
                 automation::record(&self.node, event);
                 automation::save(&self.node, &self.gate).await;
             }
@@ -51,9 +51,10 @@ impl Runtime {
             }
             if blocks {
                 plan.settled = false;
-                return;
+                return plan.effects[index + 1..].to_vec();
             }
         }
+        Vec::new()
     }
 
     async fn execute(
@@ -65,7 +66,7 @@ impl Runtime {
         let node = self.node.clone();
         let config = &node.config;
         match effect {
-            Effect::StopAll => {
+            Effect::StopAll(_) => {
                 tracing::warn!(
                     "stopping this node's Pods: it is fenced or being removed, or its pod ranges have changed"
                 );
@@ -84,7 +85,7 @@ impl Runtime {
                 self.network.send_replace(observed.network.clone());
                 Ok(())
             }
-            Effect::Select(selection) => {
+            Effect::Select(selection, _) => {
                 node.store(ACTIVE, selection).await?;
                 self.selection = Selection::clone(selection);
                 Ok(())
@@ -102,8 +103,8 @@ impl Runtime {
             // A running kubelet finds it at its next start. A restart now could make ready Pods unready for a moment.
             Effect::LinkSocket => standard_socket::link(config),
             Effect::Start(daemon) => self.start_process(*daemon, observed).await,
-            Effect::Stop(daemon) | Effect::StopHung(daemon) => self.stop_process(*daemon).await,
-            Effect::ResetRuntime => self.reset_runtime().await,
+            Effect::Stop(daemon) | Effect::StopHung(daemon, _) => self.stop_process(*daemon).await,
+            Effect::ResetRuntime(_) => self.reset_runtime().await,
             Effect::Import { bundle, image } => {
                 store::import(config, bundle, image, observed.platform.snapshotter).await
             }
@@ -111,13 +112,13 @@ impl Runtime {
                 store::import_saved(config, id, observed.platform.snapshotter).await
             }
             Effect::Unpin(name) => store::unpin(config, name).await,
-            Effect::RemoveKubeletFile(name) => {
+            Effect::RemoveKubeletFile(name, _) => {
                 tracing::warn!("removing the kubelet's {name}, which is outdated or damaged");
                 files::remove(config.kubelet(name))
                     .await
                     .context("remove a file of the kubelet")
             }
-            Effect::DiscardCredentials => {
+            Effect::DiscardCredentials(_) => {
                 tracing::warn!("the kubelet's key is damaged; requesting a new certificate");
                 files::remove(config.data(KUBELET_PEM))
                     .await

@@ -63,6 +63,7 @@ pub(super) fn kubelet(
     platform: &Platform,
     membership: &Membership,
     current: &NodeConfig,
+    manifest: &Manifest,
     pem: &str,
 ) -> Result<Launch> {
     let action = "start the kubelet";
@@ -91,7 +92,11 @@ pub(super) fn kubelet(
         systemd: platform.systemd,
     };
     let protected = khactl_plan::nodes::protection::apply(current, host);
-    let text = format!("{:#}\n", render::kubelet(config, platform, &protected));
+    let settings = render::kubelet(config, platform, &protected);
+    let text = format!(
+        "{:#}\n",
+        render::for_release(settings, &manifest.kubernetes)
+    );
     let kubeconfig = format!("{:#}\n", render::kubeconfig(config, &desired.api_server));
     // An upgrade's rehearsal lists these flags too, in `KUBELET_ARGUMENTS`.
     let mut args = vec![

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::comparison::names;
 use crate::cluster::cx::{ClusterCx, REPORT_FRESH_MS};
-use crate::cluster::step::Step;
+use crate::cluster::step::{Intent, Step};
 use crate::cluster::{alarms, etcd_members, witness};
 use crate::health::{Health, Need, Traffic};
 
@@ -184,11 +184,8 @@ pub(crate) fn move_leader(cx: &ClusterCx<'_>) -> Step {
         return Step::Passed;
     };
     let evidence = format!("the members' data differs: {}", found.describe(cx.state));
-    Step::move_etcd_leader(leader, next).automatic(
-        Action::DeposeOutvotedEtcd,
-        &leader.name,
-        evidence,
-    )
+    let intent = Intent::new(Action::DeposeOutvotedEtcd, &leader.name, evidence);
+    Step::move_etcd_leader(leader, next, Some(intent))
 }
 
 pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {

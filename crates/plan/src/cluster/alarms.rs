@@ -8,7 +8,7 @@ use khactl_model::state::{EtcdStage, Host, Part, SET_ASIDE};
 use khactl_model::status::Problem;
 
 use crate::cluster::cx::ClusterCx;
-use crate::cluster::step::Step;
+use crate::cluster::step::{Intent, Step};
 use crate::effect::Effect;
 
 const WARN_PERCENT: u64 = 80;
@@ -105,7 +105,8 @@ pub(crate) fn disarm(cx: &ClusterCx<'_>) -> Step {
     } else {
         format!("every running member is below {DISARM_PERCENT}% of its quota")
     };
-    Step::Do(Effect::EtcdDisarm { kind }, what).automatic(Action::DisarmAlarm, "", evidence)
+    let build = Box::new(move |permit| Effect::EtcdDisarm { kind, permit });
+    Step::Automatic(build, what, Intent::new(Action::DisarmAlarm, "", evidence))
 }
 
 pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {

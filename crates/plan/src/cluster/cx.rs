@@ -68,6 +68,10 @@ pub struct RaftFacts {
 }
 
 impl<'a> ClusterCx<'a> {
+    pub(crate) fn is_on(&self, switch: khactl_model::automation::Switch) -> bool {
+        switch.is_on(self.spec, self.state.feature_level)
+    }
+
     /// The host's report, unless it is stale.
     pub(crate) fn report(&self, host_id: u64) -> Option<&'a HostReport> {
         let (report, age_ms) = self.reports.get(&host_id)?;

@@ -1,6 +1,7 @@
 //! The result type that membership stages and operations share.
 
-use khactl_model::automation::Action;
+use khactl_model::automation::{Action, Mandate, Permit};
+use khactl_model::command::Command;
 use khactl_model::state::Host;
 
 use crate::effect::Effect;
@@ -16,12 +17,29 @@ pub struct Intent {
     pub silence_ms: u64,
 }
 
+impl Intent {
+    pub(crate) fn new(action: Action, host: &str, evidence: String) -> Self {
+        Self {
+            action,
+            host: host.to_owned(),
+            evidence,
+            silence_ms: 0,
+        }
+    }
+
+    /// The step that proposes `command`, if the gate admits it.
+    pub(crate) fn propose(self, command: Command, what: String) -> Step {
+        let build = |permit| Effect::ProposeAutomatic(command, permit);
+        Step::Automatic(Box::new(build), what, self)
+    }
+}
+
 /// The result of evaluating a membership stage or a step of an operation.
 pub(crate) enum Step {
     /// Execute this effect, then plan again. The text describes it.
     Do(Effect, String),
-    /// The same, if the gate admits it.
-    Automatic(Effect, String, Intent),
+    /// The same for an effect that can only be built with a permit.
+    Automatic(Box<dyn FnOnce(Permit) -> Effect>, String, Intent),
     /// Nothing can be done yet: the reason, and when to plan again.
     Wait(String, Option<u64>),
     /// The stage or step is complete.
@@ -31,31 +49,44 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    /// Makes an effect depend on the gate.
-    pub(crate) fn automatic(self, action: Action, host: &str, evidence: String) -> Self {
-        let intent = Intent {
-            action,
-            host: host.to_owned(),
-            evidence,
-            silence_ms: 0,
-        };
-        match self {
-            Self::Do(effect, what) => Self::Automatic(effect, what, intent),
-            step => step,
+    /// A transfer of leadership. Without an intent, it is a step of an operator's command.
+    fn transfer(
+        build: impl FnOnce(Mandate) -> Effect + 'static,
+        what: String,
+        intent: Option<Intent>,
+    ) -> Self {
+        match intent {
+            None => Self::Do(build(Mandate::Operator), what),
+            Some(intent) => Self::Automatic(
+                Box::new(|permit| build(Mandate::Gate(permit))),
+                what,
+                intent,
+            ),
         }
     }
 
-    pub(crate) fn move_etcd_leader(from: &Host, to: &Host) -> Self {
-        let effect = Effect::EtcdMoveLeader {
-            leader_url: from.etcd_client_url(),
-            member_id: to.etcd.member_id,
+    pub(crate) fn move_etcd_leader(from: &Host, to: &Host, intent: Option<Intent>) -> Self {
+        let (leader_url, member_id) = (from.etcd_client_url(), to.etcd.member_id);
+        let build = move |mandate| Effect::EtcdMoveLeader {
+            leader_url,
+            member_id,
+            mandate,
         };
-        Self::Do(effect, format!("etcd's leadership moves to {}", to.name))
+        Self::transfer(
+            build,
+            format!("etcd's leadership moves to {}", to.name),
+            intent,
+        )
     }
 
-    pub(crate) fn move_agents_leader(from: &Host, to: &Host) -> Self {
+    pub(crate) fn move_agents_leader(from: &Host, to: &Host, intent: Option<Intent>) -> Self {
         let what = format!("{} transfers leadership to {}", from.name, to.name);
-        Self::Do(Effect::RaftTransfer { host_id: to.id }, what)
+        let host_id = to.id;
+        Self::transfer(
+            move |mandate| Effect::RaftTransfer { host_id, mandate },
+            what,
+            intent,
+        )
     }
 
     /// Waits if there is a cause, and passes otherwise.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::comparison::{Comparison, voters};
 use crate::cluster::cx::{ClusterCx, REPORT_FRESH_MS};
-use crate::cluster::step::Step;
+use crate::cluster::step::{Intent, Step};
 use crate::health::{Health, MovableRole, Need, Succession, Traffic, successor};
 
 /// Members are polled at different moments, so their indexes differ under load. etcd sends the rest before it transfers.
@@ -69,5 +69,6 @@ pub(crate) fn move_leader(cx: &ClusterCx<'_>) -> Step {
         return Step::Passed;
     };
     let evidence = format!("{} leads etcd, and is a witness", witness.name);
-    Step::move_etcd_leader(witness, next).automatic(Action::MoveEtcdLeader, &witness.name, evidence)
+    let intent = Intent::new(Action::MoveEtcdLeader, &witness.name, evidence);
+    Step::move_etcd_leader(witness, next, Some(intent))
 }

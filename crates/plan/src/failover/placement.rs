@@ -13,7 +13,7 @@
 //! Each time a host becomes unfit, or fails to acquire a VIP that was handed to it, the time for which it must be fit doubles. This
 //! dampens flapping. The VIP never moves to a host that is not reporting.
 
-use khactl_model::automation::Action;
+use khactl_model::automation::{Action, Switch};
 use khactl_model::facts::{HostReport, VipFact};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
@@ -35,17 +35,15 @@ const UNFIT_MS: u64 = 1_000;
 const FAILURES_MAX: u32 = 5;
 /// A host's failure count is reset after it has been fit for this long.
 const FAILURES_RESET_MS: u64 = 600_000;
-/// The minimum time between handovers, so that reports reflect the previous one. It has failed if the successor does not hold the VIP
-/// by then.
-const SETTLE_MS: u64 = 5_000;
+/// A handover has failed if the successor does not hold the VIP after this time.
+const HANDOVER_MS: u64 = 5_000;
 
 /// How long each host has been fit or unfit, as observed by this leader. A new leader starts with an empty history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FitnessHistory {
     hosts: BTreeMap<u64, HostFitness>,
-    moved_ms: Option<u64>,
-    /// The successor of the last handover, until it reports that it holds the VIP.
-    awaited: Option<u64>,
+    /// The successor and the time of the last handover, for as long as its result is awaited.
+    awaited: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,13 +90,13 @@ impl FitnessHistory {
         now_ms: u64,
     ) {
         self.hosts.retain(|id, _| state.lease.members.contains(id));
-        if let Some(to) = self.awaited {
+        if let Some((to, moved_ms)) = self.awaited {
             let holds = fresh_vip_report(reports, to).is_some_and(|vip| vip.holding);
-            let settled = self.settled(now_ms);
-            if holds || settled {
+            let is_overdue = now_ms.saturating_sub(moved_ms) >= HANDOVER_MS;
+            if is_overdue {
                 self.awaited = None;
             }
-            if let Some(host) = self.hosts.get_mut(&to).filter(|_| settled && !holds) {
+            if let Some(host) = self.hosts.get_mut(&to).filter(|_| is_overdue && !holds) {
                 host.failures += 1;
                 host.since_ms = now_ms;
             }
@@ -127,14 +125,9 @@ impl FitnessHistory {
         }
     }
 
-    /// Records that a handover is being attempted.
-    pub fn moves(&mut self, now_ms: u64) {
-        self.moved_ms = Some(now_ms);
-    }
-
-    /// The holder has handed over to that host.
-    pub fn moved(&mut self, to: u64) {
-        self.awaited = Some(to);
+    /// Records that the holder has handed over to that host.
+    pub fn moved(&mut self, to: u64, now_ms: u64) {
+        self.awaited = Some((to, now_ms));
     }
 
     fn fit_for(&self, id: u64, now_ms: u64, min_ms: u64) -> bool {
@@ -149,16 +142,12 @@ impl FitnessHistory {
             .get(&id)
             .is_some_and(|host| !host.fit && now_ms.saturating_sub(host.since_ms) >= min_ms)
     }
-
-    fn settled(&self, now_ms: u64) -> bool {
-        self.moved_ms
-            .is_none_or(|moved_ms| now_ms.saturating_sub(moved_ms) >= SETTLE_MS)
-    }
 }
 
 /// The hand-over that should be made now, if one should.
 pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
-    if !cx.fitness.settled(cx.now_ms) {
+    // The reports do not show yet whether the last handover has lasted.
+    if cx.fitness.awaited.is_some() {
         return None;
     }
     let holder = holder(cx)?;
@@ -196,7 +185,9 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
         let to = choose(Need::AsGood, SUCCESSOR_FIT_MS, None)?;
         let why = format!("{name} is in maintenance or about to reboot");
         (Action::VacateHost, to, why)
-    } else if cx.spec.vip.failback && cx.health.overloaded.is_empty() {
+    } else if Switch::Failback.is_on(cx.spec, cx.state.feature_level)
+        && cx.health.overloaded.is_empty()
+    {
         let to = choose(Need::AsGood, FAILBACK_MS, Some(preference(cx.spec, holder)))?;
         let why = format!("{} is preferred to {name} and is stable again", to.name);
         (Action::FailBackVip, to, why)

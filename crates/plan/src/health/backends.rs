@@ -3,14 +3,14 @@
 //! The balancer sees only that a check has timed out. A reset sends the clients, and their load, to the next server. So each server is
 //! spared for as long as its own host sees it make progress.
 
-use khactl_model::automation::Action;
+use khactl_model::automation::{Action, Gatekeeper, Permit};
 use khactl_model::health::{Avoided, Observation};
 use khactl_model::state::{ClusterState, Host, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::demand::{cpu_wait_ms, is_loaded, is_slow};
+use super::demand::{cpu_wait_ms, figures, is_busy, is_loaded, is_slow, shares_load};
 use super::report::host_text;
-use super::{Cause, Health};
+use super::{Cause, Health, Slowness};
 
 /// A probe of a link or a disk that has not returned for this long has failed.
 const FAILING_MS: u64 = 1_000;
@@ -44,6 +44,7 @@ pub struct BackendsCx<'a> {
     pub own_id: u64,
     /// The hosts from which its khavip gets no datagrams.
     pub silent: &'a BTreeSet<u64>,
+    pub gate: &'a dyn Gatekeeper,
     /// Milliseconds of CLOCK_BOOTTIME.
     pub now_ms: u64,
 }
@@ -54,7 +55,12 @@ pub struct Backends {
     recovering_until_ms: u64,
     leaderless_since_ms: BTreeMap<u64, u64>,
     slow_since_ms: BTreeMap<u64, u64>,
-    evicted: BTreeSet<u64>,
+    /// An eviction lasts, so it keeps its permit.
+    evicted: BTreeMap<u64, Permit>,
+    /// For each slow server that the others could not relieve: until when it keeps its connections, even if it is avoided again.
+    needed_until_ms: BTreeMap<u64, u64>,
+    /// Until then, the other servers' figures may still show that they waited for this host as etcd's leader.
+    led_until_ms: BTreeMap<u64, u64>,
     /// The server that was the first to be slow, for as long as it stays slow.
     blamed: Option<u64>,
     /// Until then, no other one is blamed: the slowness would have followed the clients.
@@ -62,44 +68,77 @@ pub struct Backends {
 }
 
 impl Backends {
-    /// `permit` asks the gate, with the host and the evidence.
-    pub fn decide(
-        &mut self,
-        cx: &BackendsCx<'_>,
-        mut permit: impl FnMut(Action, &str, &str) -> bool,
-    ) -> Treatment {
+    /// Also returns the new permits, whose evidence belongs in the events of the balancer's resets.
+    pub fn decide(&mut self, cx: &BackendsCx<'_>) -> (Treatment, Vec<Permit>) {
         let (health, state) = (cx.health, cx.state);
         self.remember(cx);
         let mut treatment = Treatment {
-            avoided: health.avoided(state, cx.own_id),
+            avoided: self.worth_avoiding(cx),
             ..Treatment::default()
         };
-        let evicted = std::mem::take(&mut self.evicted);
+        let (mut evicted, mut permits) = (std::mem::take(&mut self.evicted), Vec::new());
         for host in state
             .hosts
             .values()
             .filter(|host| host.role == Role::ControlPlane)
         {
+            let mut ask = |action, why: &str| {
+                let permit = cx.gate.permit(action, &host.name, why)?;
+                permits.push(permit.clone());
+                Some(permit)
+            };
             if let Some(how @ Avoided::Evicted) = treatment.avoided.get_mut(&host.id) {
                 let why = host_text(health, state, host.id)
                     .unwrap_or_else(|| format!("{} is behind a bad link", host.name));
-                let is_in_doubt = has_slow_server(health, host.id) && self.blamed != Some(host.id);
-                let continues = evicted.contains(&host.id) && !health.is_paused;
-                if continues || (!is_in_doubt && permit(Action::EvictBackend, &host.name, &why)) {
-                    self.evicted.insert(host.id);
-                } else {
-                    *how = Avoided::Drained;
+                let is_in_doubt = has_slow_server(health, host.id)
+                    && (self.blamed != Some(host.id) || shares_load(&health.observations, host.id));
+                let was_needed = self.needed_until_ms.contains_key(&host.id)
+                    && added_delay_ms(health, host.id).is_some();
+                let permit = match evicted.remove(&host.id) {
+                    Some(permit) if !health.is_paused => Some(permit),
+                    _ if is_in_doubt || was_needed => None,
+                    _ => ask(Action::EvictBackend, &why),
+                };
+                match permit {
+                    Some(permit) => drop(self.evicted.insert(host.id, permit)),
+                    None => *how = Avoided::Drained,
                 }
             }
-            if cx.now_ms < self.recovering_until_ms || self.spares(cx, host, &mut permit) {
+            if cx.now_ms < self.recovering_until_ms || self.spares(cx, host, &mut ask) {
                 treatment.spared.insert(host.id);
             }
             let why = "it is slow, and the local API server is not";
-            if self.is_crowded(cx, host) && permit(Action::ReturnLocalClients, &host.name, why) {
+            if self.is_crowded(cx, host) && ask(Action::ReturnLocalClients, why).is_some() {
                 treatment.crowded.insert(host.id);
             }
         }
-        treatment
+        (treatment, permits)
+    }
+
+    /// The servers that the assessment avoids, without the slow ones whose clients would be no better off on the others.
+    fn worth_avoiding(&mut self, cx: &BackendsCx<'_>) -> BTreeMap<u64, Avoided> {
+        let (health, now_ms) = (cx.health, cx.now_ms);
+        let mut avoided = health.avoided(cx.state, cx.own_id);
+        let others: Vec<&Observation> = (health.observations.values())
+            .map(|(found, _)| &**found)
+            .filter(|found| found.runs_api && !avoided.contains_key(&found.host_id))
+            .collect();
+        self.needed_until_ms
+            .retain(|_, until_ms| now_ms < *until_ms);
+        avoided.retain(|id, _| {
+            // The others would get slower for all of their clients, so the fault must cost much more than their own load does.
+            let is_needed = added_delay_ms(health, *id).is_some_and(|delay_ms| {
+                others.iter().all(|other| {
+                    health.overloaded.contains_key(&other.host_id)
+                        || (is_busy(other) && delay_ms < 2 * check_ms(other))
+                })
+            });
+            if is_needed && !self.led_until_ms.contains_key(id) {
+                self.needed_until_ms.insert(*id, now_ms + EPISODE_MS);
+            }
+            !is_needed
+        });
+        avoided
     }
 
     /// A controller that connected while its own API server was down stays with another. With kubeadm it could not, and that server's
@@ -128,6 +167,10 @@ impl Backends {
             self.recovering_until_ms = now_ms + RECOVERY_MS;
         }
         let hosts = || health.observations.values().map(|(found, _)| &**found);
+        self.led_until_ms.retain(|_, until_ms| now_ms < *until_ms);
+        let leaders = hosts().filter(|host| host.etcd.is_some_and(|etcd| etcd.is_leader));
+        self.led_until_ms
+            .extend(leaders.map(|host| (host.host_id, now_ms + RECOVERY_MS)));
         let has_leader = |host: &Observation| host.etcd.is_some_and(|etcd| etcd.has_leader);
         let since_ms = |id| self.leaderless_since_ms.get(&id).copied().unwrap_or(now_ms);
         self.leaderless_since_ms = hosts()
@@ -164,7 +207,7 @@ impl Backends {
         &self,
         cx: &BackendsCx<'_>,
         host: &Host,
-        permit: &mut impl FnMut(Action, &str, &str) -> bool,
+        ask: &mut impl FnMut(Action, &str) -> Option<Permit>,
     ) -> bool {
         let (health, is_silent) = (cx.health, cx.silent.contains(&host.id));
         // Without a measurement, the balancer decides alone. A pause does not stop the failover from a dead host.
@@ -176,11 +219,18 @@ impl Backends {
         }
         // The probes of an agent that lacks CPU time fail by themselves.
         let can_probe = cpu_wait_ms(found) < FAILING_MS;
-        let is_idle = can_probe && !is_loaded(&health.observations, found);
+        let is_idle = can_probe
+            && !is_loaded(&health.observations, found)
+            && !health.overloaded.contains_key(&host.id)
+            && !shares_load(&health.observations, host.id);
+        // If every write needs its etcd member, a fault of that member affects all API servers alike.
+        let is_needed = !health.can_spare(cx.state, &[host.id].into(), &health.missing(cx.state));
         let leaderless = self.leaderless_since_ms.get(&host.id);
         let why = if found.is_stalled() {
             "it uses no CPU time, and reads and writes nothing"
-        } else if found.etcd.is_none() && !can_probe {
+        } else if can_probe && self.blamed == Some(host.id) && is_unready(health, found) {
+            "it passes no readiness check, and has no more to do than the others"
+        } else if is_needed || (found.etcd.is_none() && !can_probe) {
             return true;
         } else if found.etcd.is_none() || (is_idle && found.up.etcd_ms == 0) {
             "its etcd member does not answer"
@@ -188,13 +238,39 @@ impl Backends {
             "its etcd member has no leader, while another has one"
         } else if is_idle && found.disk.is_some_and(|disk| disk.failing_ms >= FAILING_MS) {
             "a write to the disk of its etcd member has not returned"
-        } else if can_probe && self.blamed == Some(host.id) && is_unready(health, found) {
-            "it passes no readiness check, and has no more to do than the others"
         } else {
             return true;
         };
-        !permit(Action::ResetStalledBackend, &host.name, why)
+        ask(Action::ResetStalledBackend, why).is_none()
     }
+}
+
+fn check_ms(host: &Observation) -> u64 {
+    figures(host).map_or(0, |own| own.check_ms)
+}
+
+/// By how much its host's fault delays the requests to an API server. `None` unless that server works and is only slow.
+fn added_delay_ms(health: &Health, host_id: u64) -> Option<u64> {
+    let has_bad_link = (health.links.keys()).any(|(a, b)| [*a, *b].contains(&host_id));
+    let found = health
+        .observation(host_id)
+        .filter(|found| found.runs_api && !found.is_stalled() && !has_bad_link)?;
+    let (Cause::Disk(slowness) | Cause::Cpu(slowness) | Cause::ApiServer(slowness)) =
+        health.hosts.get(&host_id)?.fault
+    else {
+        return None;
+    };
+    let probe_ms = match slowness {
+        Slowness::Stuck { .. } => return None,
+        Slowness::Slow { median_us, .. } => median_us / 1_000,
+        Slowness::Stalls { count, total_ms } => total_ms / count.max(1),
+    };
+    let servers = health
+        .observations
+        .values()
+        .filter(|(other, _)| other.runs_api);
+    let best_ms = servers.map(|(other, _)| check_ms(other)).min()?;
+    Some(u64::from(probe_ms).max(check_ms(found).saturating_sub(best_ms)))
 }
 
 fn has_slow_server(health: &Health, host_id: u64) -> bool {

@@ -20,6 +20,8 @@ const HEAVY: (u64, u64) = (500, 256 << 10);
 
 /// A readiness check of this length is reason to ask the server for its open requests.
 const STRAINED_MS: u64 = 100;
+/// A strained server that uses this much CPU time per second is slow because of its own work, and not only because it waits for etcd.
+const BUSY_CPU_MS: u64 = 150;
 /// So many open requests of one user are load, even if a CPU limit keeps the server from doing more work than its peers.
 const FLOOD_REQUESTS: u32 = 40;
 
@@ -77,6 +79,19 @@ pub fn is_strained(host: &Observation) -> bool {
 /// Whether it is so strained that the balancers' checks time out.
 pub(super) fn is_slow(host: &Observation) -> bool {
     is_strained(host) && figures(host).is_some_and(|own| own.check_ms >= SLOW_MS)
+}
+
+/// Whether more clients would make it noticeably slower for all of its clients.
+pub(super) fn is_busy(host: &Observation) -> bool {
+    let has_work =
+        |own: Overload| own.check_ms >= STRAINED_MS && own.demand.cpu_ms_per_s >= BUSY_CPU_MS;
+    is_strained(host) && figures(host).is_some_and(has_work)
+}
+
+/// Whether the host's API server is busy and another one is strained too. Load then explains its slowness as well as a fault would.
+pub(super) fn shares_load(all: &Observations, host_id: u64) -> bool {
+    all.get(&host_id).is_some_and(|(own, _)| is_busy(own))
+        && (all.iter()).any(|(id, (other, _))| *id != host_id && is_strained(other))
 }
 
 fn is_flooded(host: &Observation) -> bool {

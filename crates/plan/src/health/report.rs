@@ -3,15 +3,16 @@
 mod diagnosis;
 
 use khactl_errors::codes;
+use khactl_model::automation::FAILOVER_LEVEL;
 use khactl_model::health::{HostMeasurements, LinkStatus, NetworkStatus, Timing};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_model::status::{ClusterStatus, Problem, groups};
 
+use super::Health;
 use super::fault::{Cause, ClientFault, LinkFault};
 use super::findings::late_percent;
 use super::marks::Mark;
-use super::{Health, MOVES_LEVEL};
 
 /// From then on, a peer that does not answer is shown as down, and a gateway as lost.
 const SILENT_MS: u64 = 4_000;
@@ -224,9 +225,9 @@ impl Report<'_> {
             "the automation is paused, so roles move only by hand until it resumes".to_owned()
         } else if self.health.acts {
             moved()
-        } else if self.state.feature_level < MOVES_LEVEL {
+        } else if self.state.feature_level < FAILOVER_LEVEL {
             format!(
-                "below feature level {MOVES_LEVEL}, roles move only by hand (docs/recovering/impaired.md)"
+                "below feature level {FAILOVER_LEVEL}, roles move only by hand (docs/recovering/impaired.md)"
             )
         } else {
             "with spec.failover.impairedHosts: report, roles move only by hand (docs/recovering/impaired.md)"

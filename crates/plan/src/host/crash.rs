@@ -4,7 +4,7 @@ use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{CauseFact, CrashFact, Facts, NOT_STARTED, UnexpectedExits};
 use khactl_model::status::Problem;
-use khactl_model::status::diagnosis::OOM_KILLED;
+use khactl_model::status::diagnosis::{OOM_KILLED, OOM_NEARBY};
 
 use crate::host::cause::probable_cause;
 use crate::host::cx::Cx;
@@ -27,10 +27,15 @@ pub fn crash_of(facts: &Facts, name: ComponentName) -> Option<CrashFact> {
     let last_lines = facts.last_lines.get(&name).filter(|_| ran);
     let last_lines = last_lines.cloned().unwrap_or_default();
     let port_owner = facts.strangers.get(&name).map(String::as_str);
-    let is_oom = process.unexpected_exits.last.ends_with(OOM_KILLED);
-    let killed = is_oom.then(|| CauseFact {
+    let victim = [
+        (OOM_KILLED, "the kernel's OOM killer ended it"),
+        (OOM_NEARBY, "the kernel's OOM killer probably ended it"),
+    ];
+    let mut victim = victim.into_iter();
+    let oom = victim.find(|(suffix, _)| process.unexpected_exits.last.ends_with(suffix));
+    let killed = oom.map(|(_, text)| CauseFact {
         code: codes::CRASH_OUT_OF_MEMORY.to_owned(),
-        text: "the kernel's OOM killer ended it".to_owned(),
+        text: text.to_owned(),
         advice: "add memory to the host, or move other workloads off it; `journalctl -k` has the kernel's report".to_owned(),
     });
     Some(CrashFact {

@@ -1,5 +1,6 @@
 //! The inputs of a host's plan. They are all borrowed: planning reads no clock, file or network, and keeps no state between plans.
 
+use khactl_model::automation::Gatekeeper;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, ProbeFact, ProcessFact};
 use khactl_model::spec::{KubernetesVersion, Mode, ValidSpec};
@@ -17,6 +18,8 @@ pub struct Cx<'a> {
     /// The host's local observations.
     pub facts: &'a Facts,
     pub paths: &'a Paths,
+    /// It gives the permits for automatic actions.
+    pub gate: &'a dyn Gatekeeper,
     /// Milliseconds of CLOCK_BOOTTIME, the clock of [`Facts`].
     pub now_ms: u64,
     /// Seconds since the Unix epoch, for certificates.

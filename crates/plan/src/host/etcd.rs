@@ -72,11 +72,13 @@ impl Component for Etcd {
         let process = cx
             .process(ComponentName::Etcd)
             .filter(|found| found.running);
-        // A pause holds back the stop, but not an operator's restart.
-        let is_requested = cx.facts.is_paused && !plan.effects.is_empty();
-        if let Some(process) = process.filter(|_| cx.facts.etcd_stalled && !is_requested) {
+        if let Some(process) = process.filter(|_| cx.facts.etcd_stalled) {
             let why = "it does not answer reads from its own database";
-            return process::stop_hung(cx, ComponentName::Etcd, process.pid, why);
+            let stop = process::stop_hung(cx, ComponentName::Etcd, process.pid, why);
+            // A pause holds back the stop, but not an operator's restart.
+            if !stop.effects.is_empty() || plan.effects.is_empty() {
+                return stop;
+            }
         }
         damage::consider(cx, plan)
     }

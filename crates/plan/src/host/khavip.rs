@@ -9,6 +9,7 @@ mod config;
 mod silence;
 
 use khactl_errors::codes;
+use khactl_model::automation::Action;
 use khactl_model::component::ComponentName;
 use khactl_model::status::Problem;
 
@@ -55,14 +56,21 @@ impl Component for Khavip {
             plan.status = Status::starting("it does not answer on its socket");
             return plan;
         };
-        // Only with a quorum: the next khavip takes part in the lease once its epoch is confirmed.
+        // The replacement needs a quorum, because the next khavip takes part in the lease only once its epoch is confirmed.
         if cx.facts.khavip_outdated && cx.facts.confirmed {
-            plan.status = Status::starting(format!("version {} is being replaced", vip.version));
-            plan.effects.push(Effect::StopProcess {
-                name: ComponentName::Khavip,
-                grace_ms: REPLACE_GRACE_MS,
-            });
-            return plan;
+            let evidence = format!("it has version {}, which is not khad's", vip.version);
+            if let Some(permit) = cx
+                .gate
+                .permit(Action::ReplaceKhavip, self.name(), &evidence)
+            {
+                plan.status =
+                    Status::starting(format!("version {} is being replaced", vip.version));
+                plan.effects.push(Effect::ReplaceKhavip {
+                    grace_ms: REPLACE_GRACE_MS,
+                    permit,
+                });
+                return plan;
+            }
         }
         let config = vip_config(cx);
         plan.status = if vip.fed.is_empty() {

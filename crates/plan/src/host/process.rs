@@ -15,6 +15,7 @@
 //! stopped later if no other one is healthy, because it may only be slow, and all may lack the same resource.
 
 use khactl_errors::codes;
+use khactl_model::automation::Action;
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{FENCED, ProbeFact, ProcessFact, STABLE_MS};
@@ -261,21 +262,21 @@ fn delay_hung_restart(until_ms: u64, why: &str) -> Plan {
 }
 
 pub(crate) fn stop_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -> Plan {
-    let effect = Effect::StopHung {
+    let permit = cx.gate.permit(Action::RestartHung, name.as_str(), why);
+    let next = if permit.is_some() {
+        "is being restarted"
+    } else {
+        "is not restarted while the automation is paused"
+    };
+    let mut plan = Plan::only(Status::starting(format!(
+        "it is unresponsive and {next}: {why}"
+    )));
+    plan.effects.extend(permit.map(|permit| Effect::StopHung {
         name,
         pid,
         grace_ms: HUNG_GRACE_MS,
-        why: why.to_owned(),
-    };
-    let next = if cx.facts.is_paused {
-        "is not restarted while the automation is paused"
-    } else {
-        "is being restarted"
-    };
-    let mut plan = Plan::with(
-        Status::starting(format!("it is unresponsive and {next}: {why}")),
-        effect,
-    );
+        permit,
+    }));
     plan.problems.push(Problem {
         code: codes::COMPONENT_HUNG.to_owned(),
         host: cx.host.name.clone(),

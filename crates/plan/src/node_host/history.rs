@@ -178,10 +178,10 @@ impl History {
         match effect {
             Effect::PrepareKernel { .. } if error.is_none() => self.prepared = Some(effect.clone()),
             // Earlier failures say nothing about the next configuration.
-            Effect::Select(_) if error.is_none() => {
+            Effect::Select(..) if error.is_none() => {
                 (self.containerd, self.kubelet) = Default::default();
             }
-            Effect::StopHung(daemon) => {
+            Effect::StopHung(daemon, _) => {
                 let record = match daemon {
                     Daemon::Containerd => &mut self.containerd,
                     Daemon::Kubelet => &mut self.kubelet,
@@ -189,7 +189,7 @@ impl History {
                 record.hung_since_ms = None;
                 record.hangs += 1;
             }
-            Effect::ResetRuntime => {
+            Effect::ResetRuntime(_) => {
                 (self.damaged_since_ms, self.sandboxes) = (None, None);
                 self.imports = Attempt::default();
                 self.drop_ins.clear_suspects();

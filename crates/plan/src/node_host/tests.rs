@@ -9,7 +9,10 @@ use super::*;
 const CPU_CHECKPOINT: &str = r#"E0101 "Failed to start ContainerManager" err="start cpu manager error: could not restore state from checkpoint""#;
 const BOLT_PANIC: &str =
     "panic: invalid page type\n\ngoroutine 9 [running]:\ngo.etcd.io/bbolt.(*Cursor).search()\n";
-const RESET: [Effect; 2] = [Effect::ResetRuntime, Effect::Start(Daemon::Containerd)];
+const RESET: [Effect; 2] = [
+    Effect::ResetRuntime(Mandate::Operator),
+    Effect::Start(Daemon::Containerd),
+];
 
 /// A node whose effects succeed, but change only its selection.
 struct Host {
@@ -17,6 +20,8 @@ struct Host {
     facts: Facts,
     history: History,
     gate: Gate,
+    /// How many effects of the last plan had a permit.
+    actions: usize,
     now_ms: u64,
 }
 
@@ -88,6 +93,7 @@ impl Host {
             },
             history: History::default(),
             gate: Gate::default(),
+            actions: 0,
             now_ms: 1_000_000,
         };
         host.desired.automatic_repair = true;
@@ -125,17 +131,23 @@ impl Host {
         self.history.follow_pause(policy.is_paused);
         let permits = Permits::new(&mut self.gate, policy, self.now_ms);
         self.history.observe(&self.facts, self.now_ms);
-        let plan = plan_node(
+        let mut plan = plan_node(
             &self.desired,
             &self.facts,
             &self.history,
             permits,
             self.now_ms,
         );
-        for effect in &plan.effects {
+        self.actions = plan.effects.iter().filter_map(Effect::action).count();
+        for effect in &mut plan.effects {
             self.history.record(effect, None, self.now_ms);
-            if let Effect::Select(selection) = effect {
-                self.facts.selection = (**selection).clone();
+            match effect {
+                Effect::Select(selection, _) => self.facts.selection = (**selection).clone(),
+                // A test cannot build the permit to compare with.
+                Effect::StopAll(mandate)
+                | Effect::ResetRuntime(mandate)
+                | Effect::RemoveKubeletFile(_, mandate) => *mandate = Mandate::Operator,
+                _ => {}
             }
         }
         plan
@@ -277,7 +289,10 @@ fn only_the_checkpoint_that_the_kubelet_blames_is_removed() {
         (CPU_CHECKPOINT, "cpu_manager_state"),
         (damaged, "allocated_pods_state"),
     ] {
-        assert_eq!(removed(output), [Effect::RemoveKubeletFile(file)]);
+        assert_eq!(
+            removed(output),
+            [Effect::RemoveKubeletFile(file, Mandate::Operator)]
+        );
     }
     assert_eq!(removed("read cpu_manager_state\nunknown flag"), []);
     assert_eq!(
@@ -450,7 +465,7 @@ fn a_removed_node_has_stopped_once_nothing_runs() {
     let mut host = Host::healthy();
     host.desired.stop = true;
     (host.facts.containerd, host.facts.kubelet) = Default::default();
-    assert_eq!(host.after(0).effects, [Effect::StopAll]);
+    assert_eq!(host.after(0).effects, [Effect::StopAll(Mandate::Operator)]);
     host.facts.containers = 0;
     let plan = host.after(0);
     assert!(plan.settled && plan.effects.is_empty());
@@ -471,10 +486,15 @@ fn a_wrong_health_check_restarts_the_kubelet_ever_more_rarely_and_stops_no_pod()
     let mut host = Host::healthy();
     host.facts.kubelet.healthy = false;
     for minute in 0..60 {
-        let stop = [5, 16, 37]
-            .contains(&minute)
-            .then_some(Effect::StopHung(Daemon::Kubelet));
-        assert_eq!(host.after(60_000).effects, Vec::from_iter(stop), "{minute}");
+        let effects = host.after(60_000).effects;
+        if [5, 16, 37].contains(&minute) {
+            assert!(
+                matches!(effects[..], [Effect::StopHung(Daemon::Kubelet, _)]),
+                "{minute}"
+            );
+        } else {
+            assert_eq!(effects, [], "{minute}");
+        }
     }
 }
 
@@ -487,10 +507,10 @@ fn a_hang_is_held_back_during_a_pause_and_measured_again_after_it() {
     assert_eq!(host.after(599_000).effects, []);
     assert_eq!(host.gate.held_back(host.now_ms)[0].subject, "containerd");
     assert_eq!(host.after(1_000).effects, []);
-    assert_eq!(
-        host.after(300_000).effects,
-        [Effect::StopHung(Daemon::Containerd)]
-    );
+    assert!(matches!(
+        host.after(300_000).effects[..],
+        [Effect::StopHung(Daemon::Containerd, _)]
+    ));
     host.facts.containerd.healthy = true;
     assert_eq!(host.after(1_000).effects, [], "containerd was the cause");
 }
@@ -505,7 +525,8 @@ fn a_lost_database_obeys_the_pause_and_the_limit_across_restarts() {
     assert!(plan.effects.is_empty() && plan.problems[0].text.contains("paused"));
     for expected in [1, 1, 1, 0] {
         host.history = History::default();
-        assert_eq!(host.after(1_000).actions.len(), expected);
+        host.after(1_000);
+        assert_eq!(host.actions, expected);
     }
     let plan = host.after(0);
     assert!(plan.effects.is_empty() && plan.problems[0].text.contains("three times"));

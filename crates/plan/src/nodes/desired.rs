@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use khactl_model::AGENT_PORT;
+use khactl_model::automation::Switch;
 use khactl_model::nodes::{
     Desired, NetworkConfig, NodeConfig, NodeConfigs, Peer, Trust, overlay_address,
 };
@@ -122,7 +123,8 @@ impl Common {
             }),
             last_restore: state.nodes.last_restore,
             unsettled_restore: state.unsettled_restore_name(),
-            automatic_repair: spec.repair.automatic && state.feature_level >= 3,
+            automatic_repair: Switch::Repair.is_on(spec, state.feature_level)
+                && state.feature_level >= 3,
             ..Desired::default()
         };
         Self {

@@ -11,8 +11,9 @@ pub mod restore;
 use std::collections::BTreeMap;
 
 use khactl_errors::codes;
+use khactl_model::automation::Switch;
 use khactl_model::nodes::{NodeFacts, NodeReport, Reach};
-use khactl_model::spec::{ClusterSpec, FencingSpec, LostNodes};
+use khactl_model::spec::{ClusterSpec, FencingSpec};
 use khactl_model::state::{ClusterState, FenceCommand, FenceStage, Fencing, Refused};
 
 use super::has_kubelet;
@@ -179,7 +180,7 @@ impl<'a> View<'a> {
         let record = state.nodes.records.get(name);
         let cause = if self.settings().is_none() {
             "the spec has no fence command"
-        } else if self.spec.failover.lost_nodes != LostNodes::Withdraw {
+        } else if !Switch::LostNodes.is_on(self.spec, state.feature_level) {
             "spec.failover.lostNodes is `report`"
         } else if self.is_alive(name) {
             "it answers"

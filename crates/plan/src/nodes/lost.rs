@@ -13,16 +13,15 @@ mod verdict;
 use std::collections::BTreeSet;
 
 use khactl_errors::codes;
+use khactl_model::automation::Switch;
 use khactl_model::nodes::{NodeFacts, Peer, Reach};
-use khactl_model::spec::{ClusterSpec, LostNodes};
+use khactl_model::spec::ClusterSpec;
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
 
 pub use probes::{KUBELET_PORT, Probes, Target};
 pub use verdict::{Evidence, Verdict};
 
-/// The feature level from which khactl acts on a lost node.
-const ACTS_LEVEL: u32 = 3;
 /// A reset cannot be undone, so connections get this long to outlast an interruption.
 const RESET_AFTER_MS: u64 = 10_000;
 /// Every node probes each of these before it resets a connection.
@@ -33,7 +32,7 @@ pub const REQUEST_LIMIT_FLAG: &str = "kube-api-qps";
 
 /// Whether khactl acts on lost nodes. Otherwise it only reports them.
 pub fn acts(spec: &ClusterSpec, state: &ClusterState) -> bool {
-    state.feature_level >= ACTS_LEVEL && spec.failover.lost_nodes == LostNodes::Withdraw
+    Switch::LostNodes.is_on(spec, state.feature_level)
 }
 
 /// A host that is off on purpose says nothing about the measurement.

@@ -17,8 +17,7 @@ use super::rolling::{self, LOST_MS, Policy, Reaction, Rolling};
 use super::{RestartVerdict, Run, StepDef, TURN, Table, advance, unless_stalled};
 use crate::cluster::alarms;
 use crate::cluster::cx::ClusterCx;
-use crate::cluster::step::Step;
-use crate::effect::Effect;
+use crate::cluster::step::{Intent, Step};
 use crate::health::{Need, Traffic};
 
 /// The journal step for a member without disk space for a second copy of its database.
@@ -121,7 +120,7 @@ pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
     let nospace = alarms::has_alarm(cx, NOSPACE);
     let mut members = alarms::answering(cx);
     members.retain(|(_, health)| has_disk_space(health) && (nospace || is_fragmented(health)));
-    if members.is_empty() || !cx.spec.repair.automatic || cx.state.feature_level == 0 {
+    if members.is_empty() {
         return Step::Passed;
     }
     let (cause, interval_ms) = if nospace {
@@ -143,7 +142,7 @@ pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
     if recent || !allowed || (cx.is_overloaded() && !nospace) {
         return Step::Passed;
     }
-    let begin = Effect::Propose(begin_defrag(cx, "", Some(cause)));
+    let begin = begin_defrag(cx, "", Some(cause));
     let action = if nospace {
         Action::DiscardHistory
     } else {
@@ -156,7 +155,7 @@ pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
         health.db_bytes >> 20,
         health.used_bytes >> 20
     );
-    Step::Do(begin, "etcd is defragmented".to_owned()).automatic(action, "", evidence)
+    Intent::new(action, "", evidence).propose(begin, "etcd is defragmented".to_owned())
 }
 
 fn step(
@@ -251,7 +250,7 @@ impl Rolling for Turn<'_> {
     fn start(&self, cx: &ClusterCx<'_>, host: &Host) -> Step {
         let leads = cx.etcd_health(host).is_some_and(|health| health.is_leader);
         if leads && let Some(other) = cx.successor(Traffic::Etcd, host, Need::Any, cx.hosts()) {
-            return Step::move_etcd_leader(host, other);
+            return Step::move_etcd_leader(host, other, None);
         }
         let what = format!("the etcd member of {} is defragmented", host.name);
         advance((self.id, self.record), DEFRAGMENT, Some(host), what)

@@ -16,7 +16,6 @@ use super::{Journal, Run, StepDef, Table};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::membership::{Verdict, check_removal, etcd, raft};
 use crate::cluster::step::{Intent, Step};
-use crate::effect::Effect;
 use crate::failover::lease_profile::LEASE_PEER_TIMEOUT_MS;
 
 /// A step that a host reports itself: it has the bundle that the spec names.
@@ -48,30 +47,30 @@ pub(super) static TABLE: Table = Table {
 };
 
 fn present_or_backed_out(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
-    match run.host {
-        Some(host) if host.removal.is_none() && has_vanished(cx, host) => Step::Automatic(
-            Effect::Propose(Command::StartRemoval {
-                host_name: host.name.clone(),
-                forced: true,
-                leaves: false,
-            }),
-            format!(
-                "{} stopped reporting while it joined, and is removed",
-                host.name
-            ),
-            Intent {
-                action: Action::RemoveJoiner,
-                host: host.name.clone(),
-                evidence: format!(
-                    "{} has not reported for {} s or more",
-                    host.name,
-                    silence_limit_ms(cx, host) / 1_000
-                ),
-                silence_ms: silence_limit_ms(cx, host),
-            },
-        ),
-        _ => present(cx, run),
-    }
+    let Some(host) = run
+        .host
+        .filter(|host| host.removal.is_none() && has_vanished(cx, host))
+    else {
+        return present(cx, run);
+    };
+    let (name, silence_ms) = (&host.name, silence_limit_ms(cx, host));
+    let evidence = format!(
+        "{name} has not reported for {} s or more",
+        silence_ms / 1_000
+    );
+    let intent = Intent {
+        silence_ms,
+        ..Intent::new(Action::RemoveJoiner, name, evidence)
+    };
+    let removal = Command::StartRemoval {
+        host_name: name.clone(),
+        forced: true,
+        leaves: false,
+    };
+    intent.propose(
+        removal,
+        format!("{name} stopped reporting while it joined, and is removed"),
+    )
 }
 
 fn silence_limit_ms(cx: &ClusterCx<'_>, host: &Host) -> u64 {

@@ -262,7 +262,7 @@ fn hand_leadership_over(cx: &ClusterCx<'_>, host: &Host) -> Step {
         .into_iter()
         .find_map(|ready| cx.successor(Traffic::Agents, host, Need::Any, ready));
     match successor {
-        Some(successor) => Step::move_agents_leader(host, successor),
+        Some(successor) => Step::move_agents_leader(host, successor, None),
         None => Step::Wait(
             format!(
                 "{} is the leader, and no other voter is reporting",

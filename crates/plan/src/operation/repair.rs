@@ -2,7 +2,7 @@
 //! the host sets its data aside, and `crate::cluster::membership` adds it again like a new host.
 
 use khactl_errors::codes;
-use khactl_model::automation::Action;
+use khactl_model::automation::{Action, Switch};
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::state::{
     CAUSE, EVICT, EtcdStage, GENERATION, Host, OUTVOTED, Operation, PART, Part, SET_ASIDE,
@@ -16,7 +16,7 @@ use crate::cluster::agreement::{self, Doubt, reported_damage};
 use crate::cluster::comparison::NO_MAJORITY_ADVICE;
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::membership::quorum::Group;
-use crate::cluster::step::Step;
+use crate::cluster::step::{Intent, Step};
 use crate::cluster::{alarms, etcd_members};
 use crate::effect::Effect;
 use crate::host::etcd::damage::{advice, is_mismatch};
@@ -183,7 +183,7 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
             "wait until the upgrade has finished, or pause it".to_owned(),
         ));
     }
-    if !cx.spec.repair.automatic {
+    if !cx.is_on(Switch::Repair) {
         return Some(("spec.repair.automatic is false".to_owned(), by_hand));
     }
     let hosts = cx.staying();
@@ -281,8 +281,8 @@ pub(super) fn choose_host(cx: &ClusterCx<'_>) -> Step {
     let due = cx.staying().into_iter().find_map(|host| {
         let (part, cause) = damage(cx, host)?;
         let what = format!("the {} of {} is repaired", part.noun(), host.name);
-        let begin = Step::Do(Effect::Propose(begin(cx, host, part, cause.clone())), what)
-            .automatic(Action::RepairMember, &host.name, cause);
+        let begin = Intent::new(Action::RepairMember, &host.name, cause.clone())
+            .propose(begin(cx, host, part, cause), what);
         not_automatic(cx, host, part).is_none().then_some(begin)
     });
     due.unwrap_or(Step::Passed)

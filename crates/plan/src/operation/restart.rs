@@ -15,8 +15,7 @@ use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction};
 use super::turns::{Gate, Turns};
 use super::{Run, StepDef, TURN, Table};
 use crate::cluster::cx::ClusterCx;
-use crate::cluster::step::Step;
-use crate::effect::Effect;
+use crate::cluster::step::{Intent, Step};
 
 /// Up to Kubernetes 1.32 that certificate is valid for a year from the start of the process.
 const API_SERVER_AGE_MAX_MS: u64 = 300 * 24 * 3_600_000;
@@ -117,8 +116,13 @@ pub(super) fn before_loopback_expiry(cx: &ClusterCx<'_>) -> Step {
         .find(|host| may_restart(cx, host) && !cx.is_overloaded())
     {
         None => Step::Passed,
-        Some(host) => Step::Do(
-            Effect::Propose(Command::BeginOperation {
+        Some(host) => Intent::new(
+            Action::RollingRestart,
+            &host.name,
+            "kube-apiserver has run for more than 300 days".to_owned(),
+        )
+        .propose(
+            Command::BeginOperation {
                 kind: OperationKind::Restart,
                 host_name: host.name.clone(),
                 params: BTreeMap::from([
@@ -128,16 +132,11 @@ pub(super) fn before_loopback_expiry(cx: &ClusterCx<'_>) -> Step {
                     ),
                     (CAUSE.to_owned(), "loopback-certificate".to_owned()),
                 ]),
-            }),
+            },
             format!(
                 "kube-apiserver of {} restarts before its loopback certificate expires",
                 host.name
             ),
-        )
-        .automatic(
-            Action::RollingRestart,
-            &host.name,
-            "kube-apiserver has run for more than 300 days".to_owned(),
         ),
     }
 }

@@ -5,7 +5,7 @@ use khactl_model::state::Host;
 
 use crate::cluster::agreement;
 use crate::cluster::cx::ClusterCx;
-use crate::cluster::step::Step;
+use crate::cluster::step::{Intent, Step};
 use crate::health::{Need, Traffic};
 
 /// It waits for any turn to end, because that may move a leadership the other way.
@@ -15,12 +15,17 @@ pub(super) fn for_maintenance(cx: &ClusterCx<'_>) -> Step {
     }
     cx.staying().into_iter().fold(Step::Passed, |step, host| {
         let evidence = format!("{} is in maintenance", host.name);
-        step.then(|| hand_over(cx, host).automatic(Action::VacateHost, &host.name, evidence))
+        let intent = Intent::new(Action::VacateHost, &host.name, evidence);
+        step.then(|| give_up(cx, host, Some(intent)))
     })
 }
 
 /// Passes once the host leads nothing that another member can lead.
 pub(super) fn hand_over(cx: &ClusterCx<'_>, host: &Host) -> Step {
+    give_up(cx, host, None)
+}
+
+fn give_up(cx: &ClusterCx<'_>, host: &Host, intent: Option<Intent>) -> Step {
     if !cx.state.gives_up_roles(host.id) {
         return Step::Passed;
     }
@@ -33,10 +38,10 @@ pub(super) fn hand_over(cx: &ClusterCx<'_>, host: &Host) -> Step {
         && !differs
         && let Some(other) = cx.successor(Traffic::Etcd, host, Need::Any, others.clone())
     {
-        return Step::move_etcd_leader(host, other);
+        return Step::move_etcd_leader(host, other, intent);
     }
     match cx.successor(Traffic::Agents, host, Need::Any, others) {
-        Some(other) if cx.leader_id == host.id => Step::move_agents_leader(host, other),
+        Some(other) if cx.leader_id == host.id => Step::move_agents_leader(host, other, intent),
         _ => Step::Passed,
     }
 }

@@ -34,7 +34,7 @@ use super::rolling::{self, Policy, Reaction, Rolling};
 use super::{Run, StepDef, TURN, Table};
 use crate::cluster::alarms;
 use crate::cluster::cx::ClusterCx;
-use crate::cluster::step::Step;
+use crate::cluster::step::{Intent, Step};
 use crate::effect::Effect;
 use crate::host::etcd::quota_bytes;
 use crate::spec::change::{
@@ -192,24 +192,17 @@ fn renewal(cx: &ClusterCx<'_>) -> Option<Step> {
         return Some(Step::Wait(why, None));
     }
     let newest = cx.state.specs.last()?;
-    Some(
-        Step::Do(
-            Effect::Propose(Command::ChangeArguments {
-                based_on: newest.revision,
-                yaml: newest.yaml.to_string(),
-                why: String::new(),
-            }),
-            format!(
-                "components of {} need a restart with this khad's arguments",
-                host.name
-            ),
-        )
-        .automatic(
-            Action::RollingRestart,
-            &host.name,
-            "components run with the arguments of another khad version".to_owned(),
-        ),
-    )
+    let change = Command::ChangeArguments {
+        based_on: newest.revision,
+        yaml: newest.yaml.to_string(),
+        why: String::new(),
+    };
+    let what = format!(
+        "components of {} need a restart with this khad's arguments",
+        host.name
+    );
+    let evidence = "components run with the arguments of another khad version".to_owned();
+    Some(Intent::new(Action::RollingRestart, &host.name, evidence).propose(change, what))
 }
 
 /// Whether components of a host run with arguments that another khad version rendered.
@@ -523,17 +516,13 @@ fn roll_back_on_crash_loop(
     if !cause.is_empty() {
         why = format!("{why}; {cause}");
     }
-    Some(
-        Step::Do(
-            Effect::Propose(Command::ChangeArguments {
-                based_on: cx.state.specs.last()?.revision,
-                yaml: next.to_yaml(),
-                why: why.clone(),
-            }),
-            "the previous arguments are restored".to_owned(),
-        )
-        .automatic(Action::RollBackArguments, &host.name, why),
-    )
+    let change = Command::ChangeArguments {
+        based_on: cx.state.specs.last()?.revision,
+        yaml: next.to_yaml(),
+        why: why.clone(),
+    };
+    let what = "the previous arguments are restored".to_owned();
+    Some(Intent::new(Action::RollBackArguments, &host.name, why).propose(change, what))
 }
 
 /// The host's report, if it is fresh and has this argument revision.

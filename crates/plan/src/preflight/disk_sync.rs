@@ -28,7 +28,7 @@ pub fn check(facts: &SyncFacts) -> Finding {
                 "{} is in memory (tmpfs): this host loses its data on a reboot or power failure",
                 facts.directory
             ),
-            "move --data-dir to a disk",
+            "set dataDir in /etc/khactl/khad.yaml to a directory on a disk, and restart khad",
         );
     }
     if facts.p99_us <= P99_US_MAX {

@@ -32,7 +32,7 @@ pub fn check(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Findi
                              use the name reach another host",
                             elsewhere.join(", ")
                         ),
-                        "correct /etc/hosts or DNS, or set khad's host name with --host-name",
+                        "correct /etc/hosts or DNS, or set hostName in /etc/khactl/khad.yaml and restart khad",
                     ));
                 }
             }

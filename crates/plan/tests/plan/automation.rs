@@ -17,6 +17,7 @@ fn only(trouble: Trouble) -> Situation {
         host: 0,
         has_dead_host: false,
         has_rollout: false,
+        load: 1,
     }
 }
 
@@ -99,6 +100,33 @@ fn a_broken_server_loses_its_clients_once_and_keeps_the_roles() {
 }
 
 #[test]
+fn a_slow_member_that_every_write_needs_keeps_its_clients_and_its_roles() {
+    for (host, load) in [(0, 1), (1, 1), (1, 3), (0, 15), (1, 15)] {
+        let situation = Situation {
+            host,
+            load,
+            has_dead_host: true,
+            ..only(Trouble::SlowDisk)
+        };
+        let outcome = validate(situation, Mode::On).unwrap();
+        assert_eq!(outcome.actions, [], "{situation:?}");
+    }
+}
+
+#[test]
+fn a_slow_host_loses_its_clients_only_if_the_others_can_take_them() {
+    for (load, resets) in [(1, 1), (2, 1), (8, 0), (15, 0), (40, 0)] {
+        let situation = Situation {
+            host: 1,
+            load,
+            ..only(Trouble::SlowDisk)
+        };
+        let outcome = validate(situation, Mode::On).unwrap();
+        assert_eq!(outcome.count("reset"), resets, "{situation:?}: {outcome:?}");
+    }
+}
+
+#[test]
 fn a_short_interruption_of_all_hosts_causes_no_action_and_blames_no_link() {
     for ms in [500, 1_500, 2_000, 3_000, 5_000] {
         let outcome = simulate(only(Trouble::Interruption(ms)), Mode::On);
@@ -137,13 +165,15 @@ proptest! {
             (20..400_u64).prop_map(Trouble::Herd),
             (2..200_u64).prop_map(Trouble::Slower),
             (2..100_u64).prop_map(Trouble::AllSlower),
+            Just(Trouble::SlowDisk),
             (500..30_000_u64).prop_map(Trouble::Frozen),
             (500..30_000_u64).prop_map(Trouble::Interruption),
         ],
         host in 0..2_usize,
         beside in 0..3,
+        load in prop_oneof![Just(1), 2..25_u64],
     ) {
-        let situation = Situation { trouble, host, has_dead_host: beside == 1, has_rollout: beside == 2 };
+        let situation = Situation { trouble, host, has_dead_host: beside == 1, has_rollout: beside == 2, load };
         prop_assert_eq!(validate(situation, Mode::On).err(), None);
     }
 }

@@ -353,7 +353,7 @@ fn run(
             }
             continue;
         };
-        if let Effect::Propose(command) = effect {
+        if let Effect::Propose(command) | Effect::ProposeAutomatic(command, _) = effect {
             let needs = khactl_plan::spec::features::requirement(command);
             assert!(
                 needs.is_none_or(|needs| needs.level <= level),

@@ -1,5 +1,6 @@
 //! A fake cluster. It executes effects by changing facts, instantly and without errors. Tests can drop or repeat effects.
 
+use khactl_model::automation::{Action, Gate, Gatekeeper, Permit, Policy};
 use khactl_model::command::{
     AddToken, AdmitHost, Command, CreateCluster, Entry, SealedCa, SealedSecret,
 };
@@ -51,6 +52,9 @@ pub(crate) fn parse(text: &str) -> ValidSpec {
 /// Hosts `cp1`, `cp2`, … at 10.77.0.11, 10.77.0.12, …; the first one leads.
 #[derive(Clone)]
 pub(crate) struct FakeCluster {
+    /// The attempts that were carried out. A plan that is only looked at uses none.
+    gate: Gate,
+    pub(crate) is_paused: bool,
     pub(crate) spec: ValidSpec,
     pub(crate) state: ClusterState,
     pub(crate) paths: Paths,
@@ -90,7 +94,57 @@ pub(crate) struct FakeCluster {
     turn_since_ms: Option<u64>,
 }
 
+impl std::fmt::Debug for FakeCluster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("FakeCluster")
+    }
+}
+
+impl Gatekeeper for FakeCluster {
+    fn permit(&self, action: Action, subject: &str, evidence: &str) -> Option<Permit> {
+        let mut gate = self.gate.clone();
+        gate.permit(&self.policy(), action, subject, evidence, self.now_ms)
+            .ok()
+    }
+}
+
+/// The plan of a leader whose gate has admitted nothing yet.
+pub(crate) fn plan_as_new_leader(cx: &ClusterCx<'_>) -> Plan {
+    plan_with(Gate::default(), cx)
+}
+
+fn plan_with(mut gate: Gate, cx: &ClusterCx<'_>) -> Plan {
+    let policy = Policy::new(cx.spec, cx.state.feature_level, cx.health.is_paused);
+    plan_cluster(cx, |intent| {
+        gate.permit(
+            &policy,
+            intent.action,
+            &intent.host,
+            &intent.evidence,
+            cx.now_ms,
+        )
+        .ok()
+    })
+}
+
 impl FakeCluster {
+    fn policy(&self) -> Policy {
+        Policy::new(&self.spec, self.state.feature_level, self.is_paused)
+    }
+
+    /// Counts an attempt, and returns whether the gate admits it.
+    pub(crate) fn attempt(&mut self, action: Action, subject: &str, now_ms: u64) -> bool {
+        let policy = self.policy();
+        self.gate
+            .permit(&policy, action, subject, "", now_ms)
+            .is_ok()
+    }
+
+    /// The leader's plan for these inputs, within the limits that the earlier attempts leave.
+    pub(crate) fn plan_for(&self, cx: &ClusterCx<'_>) -> Plan {
+        plan_with(self.gate.clone(), cx)
+    }
+
     /// A cluster of one host on which nothing was done yet.
     pub(crate) fn new(spec: ValidSpec) -> Self {
         let ca = |name: &str| SealedCa {
@@ -99,6 +153,8 @@ impl FakeCluster {
             sealed_key: vec![1],
         };
         let mut cluster = Self {
+            gate: Gate::default(),
+            is_paused: false,
             spec,
             state: ClusterState::default(),
             paths: Paths::default(),
@@ -329,6 +385,7 @@ impl FakeCluster {
             host: &self.state.hosts[name],
             facts: &self.facts[name],
             paths: &self.paths,
+            gate: self,
             now_ms: self.now_ms,
             wall_s: self.wall_s,
             jitter: 7,
@@ -340,7 +397,7 @@ impl FakeCluster {
     }
 
     pub(crate) fn plan_cluster(&self) -> Plan {
-        self.as_leader(plan_cluster)
+        self.as_leader(|cx| self.plan_for(cx))
     }
 
     /// Compares the members that run, and those that have logged a hash.
@@ -665,6 +722,9 @@ impl FakeCluster {
 
     pub(crate) fn carry_out(&mut self, name: &str, effect: &Effect) {
         let (wall_s, now_ms) = (self.wall_s, self.now_ms);
+        if let Some(permit) = effect.permit() {
+            self.attempt(permit.action(), permit.subject(), now_ms);
+        }
         let sans = self.sans(name);
         let facts = self.facts.get_mut(name).unwrap();
         match effect {
@@ -739,12 +799,14 @@ impl FakeCluster {
                     self.etcd = vec![self.member(name, false)];
                 }
             }
-            Effect::StopProcess { name, .. } => {
-                if let Some(process) = facts.processes.get_mut(name) {
+            Effect::StopProcess { .. } | Effect::ReplaceKhavip { .. } => {
+                if let Some(process) = facts.processes.get_mut(&effect.process().unwrap()) {
                     process.running = false;
                 }
             }
-            Effect::StopHung { name, pid, why, .. } => {
+            Effect::StopHung {
+                name, pid, permit, ..
+            } => {
                 if let Some(process) = facts.processes.get_mut(name)
                     && process.pid == *pid
                 {
@@ -752,7 +814,7 @@ impl FakeCluster {
                     process.quick_exits += 1;
                     process.exit = Some(ExitFact {
                         at_ms: now_ms,
-                        how: format!("ended because {why}"),
+                        how: format!("ended because {}", permit.evidence()),
                     });
                     process.last_exit.clone_from(&process.exit);
                 }
@@ -790,7 +852,9 @@ impl FakeCluster {
                     vip.draining = draining.map(|backend| backend.host.clone()).collect();
                 }
             }
-            Effect::Propose(command) => self.propose(command.clone()),
+            Effect::Propose(command) | Effect::ProposeAutomatic(command, _) => {
+                self.propose(command.clone());
+            }
             Effect::RaftAddLearner { host_id } => {
                 if !self.raft.voters.contains(host_id) {
                     self.raft.learners.insert(*host_id);
@@ -804,7 +868,7 @@ impl FakeCluster {
                 self.raft.voters.remove(host_id);
                 self.raft.learners.remove(host_id);
             }
-            Effect::RaftTransfer { host_id } => self.leader_id = *host_id,
+            Effect::RaftTransfer { host_id, .. } => self.leader_id = *host_id,
             Effect::EtcdRemove { member_id, .. } => {
                 self.etcd.retain(|member| member.id != *member_id);
                 if *member_id == 0xe7cd_0000 + self.etcd_leader
@@ -823,7 +887,7 @@ impl FakeCluster {
                 }
             }
             Effect::EtcdMoveLeader { member_id, .. } => self.etcd_leader = member_id - 0xe7cd_0000,
-            Effect::EtcdDisarm { kind } => {
+            Effect::EtcdDisarm { kind, .. } => {
                 for health in self.etcd_health.values_mut() {
                     health.alarms.retain(|alarm| alarm.kind != *kind);
                     health.hash = None;

@@ -267,6 +267,46 @@ fn a_member_with_suspect_data_neither_succeeds_nor_is_left_to_an_election() {
 }
 
 #[test]
+fn a_clock_is_skewed_only_against_a_majority_that_agrees() {
+    const HOUR: i64 = 3_600_000;
+    let world = after(&[], false);
+    for (clocks, expected) in [
+        ([Some(HOUR), Some(0), Some(900)], Some(HOUR)),
+        ([Some(0), Some(HOUR), Some(HOUR)], Some(-HOUR)),
+        ([Some(3_000), Some(0), Some(0)], None),
+        ([Some(HOUR), Some(0), Some(-HOUR)], None),
+        ([Some(HOUR), Some(0), None], None),
+    ] {
+        let mut health = world.health[&1].clone();
+        for ((found, age_ms), clock) in health.observations.values_mut().zip(clocks) {
+            Arc::make_mut(found).wall_ms = clock.map(|ms| ms - age_ms.cast_signed());
+        }
+        assert_eq!(
+            health.skew_ms(&world.cluster.state, 1),
+            expected,
+            "{clocks:?}"
+        );
+        assert_eq!(health.skew_ms(&world.cluster.state, 2), None, "{clocks:?}");
+    }
+}
+
+#[test]
+fn a_host_is_avoided_only_if_the_others_are_a_quorum_without_the_dead() {
+    let world = after(&[Disk(1), Dead(2)], false);
+    assert!(world.moves.is_empty() && world.health[&3].avoided(&world.cluster.state, 3).is_empty());
+    assert!(problems(&world)[0].contains("nothing is moved"));
+    for (faults, impaired) in [
+        (&[Disk(1), Dead(2)][..], 1),
+        (&[Disk(1), Dead(2), Dead(4)], 0),
+    ] {
+        let mut five = World::new(5, false);
+        five.set(faults);
+        five.pass(15_000);
+        assert_eq!(five.health[&3].impaired.len(), impaired, "{faults:?}");
+    }
+}
+
+#[test]
 fn the_last_api_server_is_never_impaired() {
     let world = after(&[Disk(1), Dead(2)], true);
     assert!(world.health[&3].impaired.is_empty());

@@ -160,13 +160,11 @@ fn an_alarm_that_is_still_reported_after_the_eviction_blames_no_other_member() {
         });
         rounds(&mut cluster, 1);
     }
-    let running = cluster.state.running(OperationKind::Repair);
-    assert_eq!(
-        running.map(|(_, repair)| &repair.host_name[..]),
-        Some("cp3")
-    );
     rounds(&mut cluster, 40);
-    assert_eq!(repairs(&cluster).len(), 1);
+    let repaired: Vec<_> = (repairs(&cluster).into_iter())
+        .map(|(host, ..)| host)
+        .collect();
+    assert_eq!(repaired, ["cp3"]);
     assert!(cluster.state.running(OperationKind::Repair).is_none());
 }
 

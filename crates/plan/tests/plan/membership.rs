@@ -6,12 +6,10 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{EtcdMemberFact, HostReport, ProbeFact};
 use khactl_model::state::{EtcdStage, Role};
 use khactl_plan::effect::Effect;
-use khactl_plan::{
-    ClusterCx, LEASE_S_MS, Plan, REPORT_FRESH_MS, Status, fence_majority, plan_cluster,
-};
+use khactl_plan::{ClusterCx, LEASE_S_MS, Plan, REPORT_FRESH_MS, Status, fence_majority};
 use std::collections::BTreeMap;
 
-use crate::fake::{FakeCluster, spec};
+use crate::fake::{FakeCluster, plan_as_new_leader, spec};
 
 /// One settled host and a second one that was admitted.
 fn second_admitted() -> FakeCluster {
@@ -46,7 +44,7 @@ fn plan_with(
     reports: &BTreeMap<u64, (HostReport, u64)>,
     members: Option<&[EtcdMemberFact]>,
 ) -> Plan {
-    plan_cluster(&ClusterCx {
+    plan_as_new_leader(&ClusterCx {
         health: khactl_plan::health::Health::none(),
         nodes: khactl_model::nodes::NodeFacts::none(),
         quarantined: &cluster.quarantined,
@@ -263,7 +261,7 @@ fn the_lease_changes_when_a_majority_is_fenced_for_s_under_this_leader() {
     });
     let reports = cluster.reports();
     let plan = |since, leader_since_ms, now_ms| {
-        plan_cluster(&ClusterCx {
+        plan_as_new_leader(&ClusterCx {
             health: khactl_plan::health::Health::none(),
             nodes: khactl_model::nodes::NodeFacts::none(),
             quarantined: &cluster.quarantined,

@@ -89,7 +89,8 @@ impl Run {
             health: khactl_plan::health::Health::none(),
             now_ms: self.now_ms,
         });
-        if let Some(wanted) = wanted {
+        let permit = |wanted: &Move| self.cluster.attempt(wanted.action, "vip", self.now_ms);
+        if let Some(wanted) = wanted.filter(permit) {
             assert_eq!(wanted.from, self.holder);
             assert!(fit(wanted.to), "the VIP goes to a host that cannot serve");
             assert!(
@@ -99,8 +100,7 @@ impl Run {
             if self.never_acquires != Some(wanted.to) {
                 self.holder = wanted.to;
             }
-            self.fitness.moves(self.now_ms);
-            self.fitness.moved(wanted.to);
+            self.fitness.moved(wanted.to, self.now_ms);
             self.moves.push((self.now_ms, wanted));
         }
     }

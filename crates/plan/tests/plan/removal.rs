@@ -5,10 +5,10 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{HostReport, VipFact};
 use khactl_model::state::{EtcdStage, IRREVOCABLE, Role};
 use khactl_plan::effect::Effect;
-use khactl_plan::{ClusterCx, Status, Verdict, check_removal, plan_cluster};
+use khactl_plan::{ClusterCx, Status, Verdict, check_removal};
 use std::collections::BTreeMap;
 
-use crate::fake::{FakeCluster, parse, spec};
+use crate::fake::{FakeCluster, parse, plan_as_new_leader, spec};
 
 /// Hosts `cp1` to `cpN`, all joined.
 fn cluster_of(hosts: u8) -> FakeCluster {
@@ -50,7 +50,7 @@ fn steps(cluster: &mut FakeCluster) -> Vec<String> {
             continue;
         };
         seen.push(match effect {
-            Effect::RaftTransfer { host_id } => format!("{host_id} leads"),
+            Effect::RaftTransfer { host_id, .. } => format!("{host_id} leads"),
             Effect::EtcdRemove { host_name, .. } => format!("{host_name} out of etcd"),
             Effect::RaftRemove { host_id } => format!("{host_id} out of raft"),
             Effect::Propose(Command::SetLease { epoch, members }) => {
@@ -303,7 +303,7 @@ fn a_lease_member_leaves_only_when_a_majority_was_fenced_for_s_under_this_leader
     remove(&mut cluster, "cp3");
     let reports = cluster.reports();
     let plan = |since, leader_since_ms, now_ms| {
-        plan_cluster(&ClusterCx {
+        plan_as_new_leader(&ClusterCx {
             fence_majority_since_ms: since,
             leader_since_ms,
             now_ms,
@@ -452,7 +452,7 @@ fn a_new_leader_waits_for_the_first_report_of_a_leaving_host() {
             leader_since_ms,
             ..cx(&cluster, &reports)
         };
-        plan_cluster(&cx).status.why().to_owned()
+        plan_as_new_leader(&cx).status.why().to_owned()
     };
     assert_eq!(
         why(cluster.now_ms),
@@ -478,7 +478,7 @@ fn a_host_whose_disk_is_full_counts_as_lost_and_can_go_all_the_same() {
     // It cannot apply the entry that would stop its API server.
     let cluster = leaving("cp2");
     let reports = full(&cluster);
-    let plan = plan_cluster(&cx(&cluster, &reports));
+    let plan = plan_as_new_leader(&cx(&cluster, &reports));
     assert_eq!(
         plan.status.why(),
         "the removal of cp2 can no longer be aborted"

@@ -6,16 +6,16 @@ use khactl_model::etcd::{EtcdAlarm, EtcdHealth, NOSPACE};
 use khactl_model::facts::{ComponentState, CrashFact, Facts, HostReport, UnexpectedExits};
 use khactl_model::state::{EtcdStage, GENERATION, Operation, OperationState};
 use khactl_model::status::{ClusterStatus, ComponentStatus, EtcdStatus, HostStatus};
+use khactl_plan::ClusterCx;
 use khactl_plan::maintenance::backup::host_advisories;
 use khactl_plan::maintenance::backup::restore::{
     ARCHIVE, Admission, BYTES, ENDPOINT, POINT, REPLACED, RESTORED, SIGNER, SOURCE, admit,
     check_disks, is_unserved_copy, remaining, summary,
 };
 use khactl_plan::operation::{RestartVerdict, abort, check_defrag};
-use khactl_plan::{ClusterCx, plan_cluster};
 use std::collections::BTreeMap;
 
-use crate::fake::{FakeCluster, WALL_S, healthy_etcd, parse};
+use crate::fake::{FakeCluster, WALL_S, healthy_etcd, parse, plan_as_new_leader};
 
 const HOSTS: [&str; 3] = ["cp1", "cp2", "cp3"];
 const MIB: u64 = 1 << 20;
@@ -60,7 +60,7 @@ fn round(cluster: &mut FakeCluster, alter: impl Fn(&mut HostReport)) {
         alter(report);
     }
     let reports = &reports;
-    let plan = cluster.as_leader(|cx| plan_cluster(&ClusterCx { reports, ..*cx }));
+    let plan = cluster.as_leader(|cx| plan_as_new_leader(&ClusterCx { reports, ..*cx }));
     for effect in plan.effects {
         cluster.carry_out("cp1", &effect);
     }

@@ -9,9 +9,9 @@ use khactl_plan::failover::reachability::untested;
 use khactl_plan::operation::begin_defrag;
 use khactl_plan::preflight::{Level, vip, witness};
 use khactl_plan::spec::features::spec_requirement;
-use khactl_plan::{ClusterCx, Plan, plan_cluster, spec_changes, vip_config};
+use khactl_plan::{ClusterCx, Plan, spec_changes, vip_config};
 
-use crate::fake::{FakeCluster, healthy_etcd, member_id, parse};
+use crate::fake::{FakeCluster, healthy_etcd, member_id, parse, plan_as_new_leader};
 
 const LAYER_2: &str = "mode: layer2, addresses: [10.77.0.100/24]";
 const ROUTED: &str = "mode: routed, addresses: [10.77.0.100]";
@@ -144,7 +144,7 @@ fn leadership_leaves_a_witness_only_after_a_recent_comparison() {
     let old = cluster.comparison();
     cluster.pass(3_000);
     for etcd_hashes in [None, Some(&old)] {
-        let plan = cluster.as_leader(|cx| plan_cluster(&ClusterCx { etcd_hashes, ..*cx }));
+        let plan = cluster.as_leader(|cx| plan_as_new_leader(&ClusterCx { etcd_hashes, ..*cx }));
         assert_eq!(successor(&plan), None);
     }
     cluster.run_until(|cluster| cluster.etcd_leader == 1);

@@ -5,12 +5,12 @@ use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver, KubeCont
 use khactl_model::state::{Release, Stage};
 use khactl_model::status::ClusterStatus;
 use khactl_model::upgrade_plan::UpgradePlan;
+use khactl_plan::ClusterCx;
 use khactl_plan::maintenance::backup::older_etcd;
 use khactl_plan::maintenance::upgrade::etcd_log::{self, MemberLog};
 use khactl_plan::maintenance::upgrade::{Evidence, check_finalize, plan, replacement};
-use khactl_plan::{ClusterCx, plan_cluster};
 
-use crate::fake::{FakeCluster, spec};
+use crate::fake::{FakeCluster, plan_as_new_leader, spec};
 
 fn release(kubernetes: &str, etcd: &str) -> Release {
     Release {
@@ -156,7 +156,7 @@ fn each_default_bundle_upgrades_to_the_next_and_names_new_node_requirements() {
         assert_eq!(found.blockers.concat(), "", "{to}");
         assert_eq!(
             found.warnings.concat().contains("cgroup v2"),
-            new.number == 35
+            matches!(new.number, 35 | 38)
         );
     }
 }
@@ -403,7 +403,7 @@ fn replace(cluster: &mut FakeCluster, to: &Release, is_broken: bool) -> usize {
             report.next_bundle.clone_from(&to.bundle);
         }
         let planned = cluster.as_leader(|cx| {
-            plan_cluster(&ClusterCx {
+            plan_as_new_leader(&ClusterCx {
                 reports: &reports,
                 ..*cx
             })

@@ -118,11 +118,18 @@ fn an_outdated_khavip_is_replaced_once_there_is_a_quorum() {
         let effects = plan_khavip(&cluster.cx("cp1")).effects;
         effects
             .iter()
-            .any(|effect| matches!(effect, Effect::StopProcess { .. }))
+            .any(|effect| matches!(effect, Effect::ReplaceKhavip { .. }))
     };
     assert!(!stops(&cluster));
     cluster.facts.get_mut("cp1").unwrap().khavip_outdated = true;
     assert!(stops(&cluster));
+    cluster.is_paused = true;
+    assert!(!stops(&cluster));
+    assert_eq!(
+        plan_khavip(&cluster.cx("cp1")).status,
+        khactl_plan::Status::Ready
+    );
+    cluster.is_paused = false;
     cluster.facts.get_mut("cp1").unwrap().confirmed = false;
     assert!(!stops(&cluster));
 }

@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use khactl_sys::clock::monotonic;
-use khactl_sys::realtime::{Permit, fifo_thread};
+use khactl_sys::realtime::{Privilege, fifo_thread};
 
 use crate::address::hold::Hold;
 use crate::address::netlink::{Netlink, Request, VALID_S};
@@ -102,7 +102,7 @@ impl Drop for NetlinkWorker {
 }
 
 fn work(hold: &Hold, mut netlink: Netlink, prepared: &[(Request, Request)]) {
-    if let Permit::Refused(reason) = fifo_thread(PRIORITY) {
+    if let Privilege::Refused(reason) = fifo_thread(PRIORITY) {
         tracing::debug!(%reason, "the netlink worker runs without real-time priority");
     }
     loop {

@@ -28,7 +28,7 @@ impl Fencing {
         self.decision.configure(members, confirmed, boottime_ns());
     }
 
-    /// Replaces the process list. Overdue processes are killed before the list is reported as fenced.
+    /// Replaces the process list. Overdue processes are stopped or killed before the list is reported as fenced.
     pub(super) fn guard(&mut self, processes: Box<[FencedProcess]>) {
         // Nothing could resume a stopped process that is no longer listed.
         for (index, id) in self.decision.stopped() {
@@ -97,7 +97,7 @@ impl Fencing {
     /// Returns the status, and records its contact time for the next process.
     pub(super) fn report(&mut self) -> FenceView {
         let view = self.decision.view();
-        // While a process is stopped, the stored time stays overdue, so that the next khavip kills it.
+        // While a process is stopped, the stored time stays overdue, so that the next khavip does not let it run.
         if self.decision.stopped().next().is_none() {
             self.contact_file.note(view.contact);
         }

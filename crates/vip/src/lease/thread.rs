@@ -11,7 +11,7 @@ use khactl_lease::{
     DATAGRAM_LEN, Datagram, Effect, Effects, Identity, Input, Lease, Message, Record, Replay,
     encode,
 };
-use khactl_sys::realtime::{Permit, fifo_thread, lock_memory};
+use khactl_sys::realtime::{Privilege, fifo_thread, lock_memory};
 use rustix::event::{PollFd, PollFlags, poll};
 
 use super::burst::{AFTER_LINK_EVENT, AFTER_TAKEOVER, Burst};
@@ -95,8 +95,8 @@ pub(super) fn run_thread(parts: Parts) {
         incarnation,
         seed,
     } = parts;
-    let realtime = permit(fifo_thread(PRIORITY), &shared_status);
-    let locked = permit(lock_memory(), &shared_status);
+    let realtime = is_granted(fifo_thread(PRIORITY), &shared_status);
+    let locked = is_granted(lock_memory(), &shared_status);
     // Start from the record's suspend time, so that the first step detects a suspend that happened while no khavip ran.
     let watch = Watch::start(record_file.slept());
     let mut worker = Worker {
@@ -147,9 +147,9 @@ pub(super) fn run_thread(parts: Parts) {
     worker.leave_closed();
 }
 
-fn permit(permit: Permit, shared_status: &SharedStatus) -> bool {
-    let granted = permit.is_granted();
-    if let Permit::Refused(reason) = permit {
+fn is_granted(privilege: Privilege, shared_status: &SharedStatus) -> bool {
+    let granted = privilege.is_granted();
+    if let Privilege::Refused(reason) = privilege {
         tracing::warn!(%reason, "the lease thread runs without some real-time settings");
         shared_status.deny(reason);
     }

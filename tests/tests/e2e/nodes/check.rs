@@ -59,7 +59,15 @@ pub(super) fn passes(cluster: &Cluster) {
     let report = khactl(cluster, "check --timeout 2m").ok();
     let mut expected = vec!["api"; cluster.names().len() + 1];
     expected.extend([
-        "pods", "logs", "exec", "network", "service", "dns", "cleanup",
+        "pods",
+        "logs",
+        "exec",
+        "network",
+        "service",
+        "host-service",
+        "api-to-pod",
+        "dns",
+        "cleanup",
     ]);
     assert_eq!(with_result(&report, "passed"), expected, "{report}");
     assert_eq!(

@@ -63,7 +63,7 @@ fn findings(cluster: &Cluster, code: &str) -> Option<Vec<Problem>> {
     Some(all.filter(|found| found.code == code).collect())
 }
 
-fn await_finding(cluster: &Cluster, code: &str, words: &str) -> Problem {
+pub(super) fn await_finding(cluster: &Cluster, code: &str, words: &str) -> Problem {
     let found = until(&format!("{code} names {words}"), LONG, || {
         let mut all = findings(cluster, code)?.into_iter();
         all.find(|found| found.text.contains(words))
@@ -72,7 +72,7 @@ fn await_finding(cluster: &Cluster, code: &str, words: &str) -> Problem {
     found
 }
 
-fn await_no_finding(cluster: &Cluster, code: &str) {
+pub(super) fn await_no_finding(cluster: &Cluster, code: &str) {
     until(&format!("{code} ends"), LONG, || {
         findings(cluster, code).filter(Vec::is_empty)
     });

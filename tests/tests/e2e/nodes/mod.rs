@@ -10,6 +10,7 @@ mod configuration;
 mod disasters;
 mod fencing;
 mod first_pod;
+mod first_site;
 mod first_week;
 mod host_port;
 mod identity;

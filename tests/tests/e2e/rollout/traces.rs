@@ -20,8 +20,8 @@ const NOT_OURS: [&str; 16] = [
     "/usr/share/man/man8/khanode*",
     "/etc/systemd/system/multi-user.target.wants/khanode.service",
     "/run/khactl/khanode.*",
-    // And the CPU weights of the slices.
-    "/usr/lib/systemd/system/*.slice.d",
+    // And the agent's slice.
+    "/usr/lib/systemd/system/khad.slice",
     "/var/cache",
     "/var/lib/apt",
     "/var/lib/dpkg",

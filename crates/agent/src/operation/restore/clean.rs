@@ -179,7 +179,10 @@ async fn create(
     refuse_if_reachable(&backup.state, own_address, rehearsal).await?;
     if agent.member().is_none() {
         refuse_node(agent, &verified, &spec).await?;
-        init::check_host(agent, &spec, file, CONTEXT).await?;
+        let checked = init::check_host(agent, &spec, file, preflight::Arrival::Resumes, CONTEXT);
+        for warning in Box::pin(checked).await? {
+            progress.warn(VERIFY, &warning).await;
+        }
     }
     let files = backup.files_for(&spec);
     contents::refuse_different_files(CONTEXT, &files)?;
@@ -459,7 +462,7 @@ fn spec_of<'a>(
     let spec = match state.readable_spec() {
         Some(earlier) => spec
             .with_addons_of(&earlier)
-            .with_coredns_version_of(&earlier)
+            .with_addon_versions_of(&earlier)
             .with_protection_of(&earlier),
         None => spec,
     };

@@ -6,7 +6,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::pki::api_client::api_with_timeout;
+use crate::preflight::ranges;
 use crate::state::agent::Agent;
+use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
 use crate::time;
 
@@ -25,6 +27,7 @@ pub(super) async fn run(agent: &Agent, member: &Member) {
 }
 
 async fn resources(agent: &Agent, member: &Member) {
+    let mut current = CurrentSpec::default();
     loop {
         agent.processes.sample_oom_kills();
         let mut processes = vec![("khad", std::process::id())];
@@ -33,6 +36,13 @@ async fn resources(agent: &Agent, member: &Member) {
         }
         let exhausted = khactl_host::resources::exhausted(processes).await;
         member.health.measurements().diagnosis.exhausted = exhausted;
+        // With nodes, khanode reports these. A witness never uses the ranges.
+        let state = member.cluster.state();
+        let own = state.host_by_id(member.cluster.record.host_id);
+        let is_witness = own.is_some_and(|own| own.role == khactl_model::state::Role::Witness);
+        let spec = (current.of(&state)).filter(|spec| spec.nodes.is_none() && !is_witness);
+        let overlaps = spec.map(|spec| ranges::problems(&spec));
+        member.health.measurements().overlaps = overlaps.unwrap_or_default();
         time::tick(RESOURCES_INTERVAL).await;
     }
 }

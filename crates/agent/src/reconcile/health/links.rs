@@ -24,7 +24,7 @@ use crate::time;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const ETCD_INTERVAL: Duration = Duration::from_secs(2);
-/// Without the round trips of a new connection.
+/// How long a probe waits for its answer. Opening the connection does not count.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a full-size probe may take before a small one is sent too.
 const SMALL_AFTER: Duration = Duration::from_millis(300);
@@ -102,7 +102,7 @@ pub(super) async fn run(member: &Member) {
 struct Prober<'a> {
     member: &'a Member,
     peer: Peer,
-    /// Of this host's interface.
+    /// The MTU of this host's interface.
     mtu: u16,
 }
 

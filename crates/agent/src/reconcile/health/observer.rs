@@ -103,6 +103,7 @@ impl Observer {
         Observation {
             host_id: own_id,
             made_ms: now_ms,
+            wall_ms: Some(crate::time::wall_ms()),
             up: Uptimes {
                 agent_ms: self.agent.update(true, now_ms),
                 khavip_ms: self.khavip.update(vip.ready, now_ms),

@@ -2,8 +2,8 @@
 
 use khactl_errors::codes;
 use khactl_kube::load_balancer::pods_on;
-use khactl_model::automation::Action;
-use khactl_model::spec::{LostNodes, ValidSpec};
+use khactl_model::automation::{Action, FAILOVER_LEVEL, Switch};
+use khactl_model::spec::ValidSpec;
 use khactl_model::state::Role;
 use khactl_model::status::Problem;
 use khactl_plan::failover::services::{self, Backend, Forward, Pod};
@@ -145,7 +145,7 @@ fn request(spec: &ValidSpec, forwards: Option<&[Forward]>) -> v1::VipServicesReq
         health_port: forward.health_port.into(),
         proxy_protocol: forward.proxy_protocol,
         source_hash: forward.source_hash,
-        keep_connections: spec.failover.lost_nodes != LostNodes::Withdraw,
+        keep_connections: !Switch::LostNodes.is_on(spec, FAILOVER_LEVEL),
         source_ranges: forward
             .source_ranges
             .iter()

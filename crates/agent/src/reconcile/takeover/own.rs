@@ -247,7 +247,7 @@ impl OwnLeaseWatcher {
         let another_serves = others.any(|(_, (found, _))| found.up.api_ms > 0);
         let Some(cause) = health
             .active_cause(own.host_id)
-            .filter(|_| health.acts && another_serves)
+            .filter(|_| another_serves)
             .filter(|cause| cause.affects_controllers())
         else {
             return false;

@@ -87,7 +87,7 @@ async fn through(session: &Session, way: &str, to: Option<SocketAddr>) -> Outcom
 }
 
 /// The kubeconfig with another server.
-fn redirected(kubeconfig: &str, to: SocketAddr) -> String {
+pub(super) fn redirected(kubeconfig: &str, to: SocketAddr) -> String {
     let mut file: Value = serde_saphyr::from_str(kubeconfig).unwrap_or_default();
     let clusters = file.get_mut("clusters").and_then(Value::as_array_mut);
     for entry in clusters.into_iter().flatten() {

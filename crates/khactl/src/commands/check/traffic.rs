@@ -105,7 +105,7 @@ async fn call_service(session: &Session, from: &Pod, pods: &[Pod]) -> Result<(),
     Err(service_fault(cause))
 }
 
-async fn cluster_ip(session: &Session) -> Result<IpAddr, Fault> {
+pub(super) async fn cluster_ip(session: &Session) -> Result<IpAddr, Fault> {
     let path = session.path(&format!("services/{APP}"));
     let found = session.api.get(&path).await;
     let found = found.map_err(|error| service_fault(error.to_string()))?;
@@ -144,9 +144,15 @@ async fn resolve(session: &Session, from: &Pod) -> Result<(), Fault> {
     }
     let answer = output.trim().lines().next_back().unwrap_or("no answer");
     let (node, answer) = (&from.node, answer.trim_start_matches([';', '*', ' ']));
+    let cause = format!("a Pod on {node} cannot resolve a Service's name: {answer}");
+    let mut advisories = session.cluster.status.advisories.iter();
+    if let Some(found) = advisories.find(|found| found.code == codes::NODE_HOST_LOOPBACK_RESOLVER) {
+        let cause = format!("{cause}; on {}, {}", found.host, found.text);
+        return Err(Fault::new(codes::CHECK_DNS_FAILED, cause, &found.advice));
+    }
     Err(Fault::new(
         codes::CHECK_DNS_FAILED,
-        format!("a Pod on {node} cannot resolve a Service's name: {answer}"),
+        cause,
         "check that the DNS Pods are ready with `kubectl -n kube-system get pods -l k8s-app=kube-dns`, and read their logs",
     ))
 }

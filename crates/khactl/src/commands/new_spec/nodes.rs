@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use khactl_bundle::{Imported, Source, host_arch, node};
-use khactl_model::releases::DEFAULT_COREDNS;
 
 use super::{Bundle, quoted};
 use crate::cli::NewSpecArgs;
@@ -68,16 +67,16 @@ pub(super) fn choose(store: &Path, stored: &[Imported], kubernetes: &str) -> Bun
     }
 }
 
-/// Whether the bundle has an image of CoreDNS, but not the default one. Its nodes may have no registry to pull that from.
-pub(super) fn has_other_coredns(bundle: &Bundle) -> bool {
+/// Whether the bundle has an image of an add-on, but not with this tag. Its nodes may have no registry to pull that from.
+pub(super) fn has_other_image(bundle: &Bundle, name: &str, tag: &str) -> bool {
     Source::Directory(bundle.path.clone())
         .manifest()
         .is_some_and(|manifest| {
             let tags: Vec<_> = manifest
                 .images()
-                .filter_map(|image| Some(image.version.split_once("/coredns:")?.1))
+                .filter_map(|image| Some(image.version.split_once(&format!("/{name}:"))?.1))
                 .collect();
-            !tags.is_empty() && !tags.contains(&DEFAULT_COREDNS)
+            !tags.is_empty() && !tags.contains(&tag)
         })
 }
 
@@ -134,6 +133,8 @@ mod tests {
                 node_bundle: node_bundle.map(Path::to_owned),
                 no_local_storage: false,
                 network_policy: false,
+                pod_cidr: None,
+                service_cidr: None,
             };
             generate(
                 &[Vip::Prefixed("10.77.0.100/24".parse().unwrap())],
@@ -159,7 +160,10 @@ mod tests {
             ClusterSpec::parse(&rerun.yaml).unwrap().to_yaml()
         };
         let released = generated(None, None).unwrap().yaml.replace(PROTECTION, "");
-        let released = released.replace(STANDARD_PATHS, "");
+        assert!(released.contains("{minVersion: v0.9.0}"));
+        let released = released
+            .replace("{minVersion: v0.9.0}", "{}")
+            .replace(STANDARD_PATHS, "");
         assert!(released.contains(REQUEST_LIMIT));
         let released = released
             .replace(REQUEST_LIMIT, "")

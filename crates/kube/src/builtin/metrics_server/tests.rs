@@ -44,6 +44,16 @@ fn the_image_follows_the_kubernetes_minor_and_the_repository() {
     let upstream = "registry.k8s.io/metrics-server/metrics-server";
     for (version, addons, expected) in [
         ("v1.34.3", ON, format!("{upstream}:v0.8.1")),
+        (
+            "v1.34.3",
+            "addons: {metricsServer: {minVersion: v0.9.0}}",
+            format!("{upstream}:v0.9.0"),
+        ),
+        (
+            "v1.34.3",
+            "addons: {metricsServer: {minVersion: v0.7.0}}",
+            format!("{upstream}:v0.8.1"),
+        ),
         ("v1.30.1", ON, format!("{upstream}:v0.7.2")),
         (
             "v1.34.3",

@@ -34,6 +34,7 @@ pub(super) fn describe(status: &mut ClusterStatus, health: &Health, state: &Clus
     }
     shared_faults(status, health, state.hosts.len());
     status.advisories.extend(interruption(health));
+    status.advisories.extend(health.skewed_clocks(state));
 }
 
 fn observations(health: &Health) -> impl Iterator<Item = &Observation> {

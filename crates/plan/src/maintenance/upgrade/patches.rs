@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(tag(raised(), "v1.34.13"), "v1.12.10");
         assert_eq!(tag(raised(), "v1.35.0"), "v1.13.1");
         assert_eq!(
-            tag(spec("").with_coredns_version_of(&raised()), "v1.34.13"),
+            tag(spec("").with_addon_versions_of(&raised()), "v1.34.13"),
             "v1.12.10"
         );
         assert_eq!(spec_requirement(&raised().to_yaml()).unwrap().level, 3);

@@ -73,6 +73,7 @@ pub fn arguments(
             ..Facts::default()
         },
         paths: &Paths::default(),
+        gate: &(),
         now_ms: 0,
         wall_s: 0,
         jitter: 0,

@@ -36,7 +36,7 @@ impl Host {
             }
             self.facts.containerd.digest = Some(applied.clone());
             let effects = self.after(1_000).effects;
-            if effects.contains(&Effect::ResetRuntime) {
+            if effects.contains(&RESET[0]) {
                 return None;
             }
             if effects.contains(&Effect::Start(Daemon::Containerd)) {

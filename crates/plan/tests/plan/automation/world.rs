@@ -2,15 +2,15 @@
 //! leader's operations are the real ones, as the first host computes them.
 
 use khactl_balancer::Peer;
-use khactl_model::automation::{Action, Gate, Policy};
+use khactl_model::automation::{Action, Gate, Gatekeeper, Permit, Policy};
 use khactl_model::component::ComponentName::KubeApiserver;
 use khactl_model::health::{Avoided, EtcdFact, LinkFact, Observation, Timing, Uptimes};
 use khactl_plan::effect::Effect;
 use khactl_plan::health::{Assessor, Backends, BackendsCx, Health, Traffic, Treatment};
 use khactl_plan::spec::features::SUPPORTED_LEVEL;
-use khactl_plan::{ClusterCx, FitnessHistory, PlacementCx, place, plan_cluster};
+use khactl_plan::{ClusterCx, FitnessHistory, PlacementCx, place};
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use super::server::{Condition, Server};
@@ -23,6 +23,7 @@ const TICK_MS: u64 = 250;
 const PLAN_MS: u64 = 2_000;
 const STARTUP_MS: u64 = 5_000;
 const RECONNECT_MS: u64 = 1_000;
+const SLOW_DISK_MS: u64 = 200;
 const HOSTS: [(u64, &str); 3] = [(1, "cp1"), (2, "cp2"), (3, "cp3")];
 
 #[derive(Debug, Clone, Copy)]
@@ -34,6 +35,8 @@ pub(super) enum Trouble {
     /// One server is slower by this factor.
     Slower(u64),
     AllSlower(u64),
+    /// One host's disk delays every request that depends on it.
+    SlowDisk,
     /// One server's process is stopped for so many milliseconds.
     Frozen(u64),
     /// The network passes nothing for so many milliseconds.
@@ -49,6 +52,8 @@ pub(super) struct Situation {
     pub(super) has_dead_host: bool,
     /// An operator changes the API server's arguments meanwhile.
     pub(super) has_rollout: bool,
+    /// Each ordinary client causes the load of so many.
+    pub(super) load: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +94,22 @@ struct Client {
     request_ms: u64,
 }
 
+/// The first host's gate.
+#[derive(Debug)]
+struct HostGate {
+    gate: Mutex<Gate>,
+    policy: Policy,
+    now_ms: u64,
+}
+
+impl Gatekeeper for HostGate {
+    fn permit(&self, action: Action, subject: &str, evidence: &str) -> Option<Permit> {
+        let mut gate = self.gate.lock().unwrap();
+        gate.permit(&self.policy, action, subject, evidence, self.now_ms)
+            .ok()
+    }
+}
+
 struct World {
     situation: Situation,
     mode: Mode,
@@ -102,8 +123,7 @@ struct World {
     health: Health,
     backends: Backends,
     treatment: Treatment,
-    gate: Gate,
-    policy: Policy,
+    gate: HostGate,
     fitness: FitnessHistory,
     holder: u64,
     began_ms: u64,
@@ -116,6 +136,7 @@ pub(super) fn simulate(situation: Situation, mode: Mode) -> Outcome {
         LazyLock::new(|| FakeCluster::at_level(SUPPORTED_LEVEL, 3));
     let mut cluster = FORMED.clone();
     cluster.pass(600_000);
+    cluster.is_paused = mode == Mode::Paused;
     cluster.silent.extend(situation.has_dead_host.then_some(3));
     let now_ms = cluster.now_ms;
     let mut world = World {
@@ -137,8 +158,11 @@ pub(super) fn simulate(situation: Situation, mode: Mode) -> Outcome {
         health: Health::default(),
         backends: Backends::default(),
         treatment: Treatment::default(),
-        gate: Gate::default(),
-        policy: Policy::new(&cluster.spec, mode == Mode::Paused),
+        gate: HostGate {
+            gate: Mutex::default(),
+            policy: Policy::new(&cluster.spec, SUPPORTED_LEVEL, cluster.is_paused),
+            now_ms,
+        },
         fitness: FitnessHistory::default(),
         holder: 1,
         cluster,
@@ -148,6 +172,7 @@ pub(super) fn simulate(situation: Situation, mode: Mode) -> Outcome {
     };
     for tick in 1..=END_MS / TICK_MS {
         world.now_ms += TICK_MS;
+        world.gate.now_ms = world.now_ms;
         world.run_servers(tick);
         world.assess();
         world.balance();
@@ -178,8 +203,19 @@ impl World {
         match self.trouble() {
             Some((Trouble::Greedy(weight), _)) if client == self.situation.host => weight,
             Some((Trouble::Herd(weight), _)) if client < HOSTS.len() => weight,
-            _ => 1,
+            _ => self.situation.load,
         }
+    }
+
+    /// Whether a request to the server waits for the slow disk: that of its own host, of etcd's leader, or of a member that the
+    /// quorum needs.
+    fn needs_slow_disk(&self, server: usize) -> bool {
+        let Situation {
+            host,
+            has_dead_host,
+            ..
+        } = self.situation;
+        server == host || has_dead_host || self.cluster.etcd_leader == HOSTS[host].0
     }
 
     fn load(&self, server: usize) -> u64 {
@@ -213,6 +249,9 @@ impl World {
                     Condition::Serving(10 * load * factor)
                 }
                 Some((Trouble::AllSlower(factor), _)) => Condition::Serving(10 * load * factor),
+                Some((Trouble::SlowDisk, _)) if self.needs_slow_disk(index) => {
+                    Condition::Serving(10 * load + SLOW_DISK_MS)
+                }
                 _ => Condition::Serving(10 * load),
             };
             if condition == Condition::Stopped {
@@ -263,6 +302,13 @@ impl World {
             (to, fact)
         };
         let links = (1..=3).filter(|to| *to != id).map(link).collect();
+        let has_slow_disk =
+            index == self.situation.host && matches!(self.trouble(), Some((Trouble::SlowDisk, _)));
+        let disk = Timing {
+            probes: 5,
+            median_us: u32::try_from(if has_slow_disk { SLOW_DISK_MS } else { 1 }).unwrap() * 1_000,
+            ..Timing::default()
+        };
         let server = &mut self.servers[index];
         let has_leader = server.condition != Condition::CutOff;
         Observation {
@@ -275,6 +321,7 @@ impl World {
                 ..Uptimes::default()
             },
             links,
+            disk: Some(disk),
             api: Some(server.readiness.timing(now_ms)),
             demand: (self.mode != Mode::Blind).then(|| server.meter.read(server.activity, now_ms)),
             starting: now_ms < server.started_ms + 30_000,
@@ -302,7 +349,7 @@ impl World {
             .iter()
             .map(|(id, found)| (*id, (Arc::clone(found), now_ms - found.made_ms)));
         self.health = self.assessor.assess(state, spec, heard.collect(), now_ms);
-        self.health.is_paused = self.policy.is_paused;
+        self.health.is_paused = self.cluster.is_paused;
         self.outcome.is_overloaded = !self.health.overloaded.is_empty();
         self.outcome.has_blamed_link |= !self.health.links.is_empty();
         let silent = (2..=3).filter(|id| self.down_ms(*id, 0) >= 700).collect();
@@ -311,13 +358,10 @@ impl World {
             state,
             own_id: 1,
             silent: &silent,
+            gate: &self.gate,
             now_ms,
         };
-        self.treatment = self.backends.decide(&cx, |action, host, why| {
-            self.gate
-                .permit(&self.policy, action, host, why, now_ms)
-                .is_ok()
-        });
+        (self.treatment, _) = self.backends.decide(&cx);
         let leader = self
             .health
             .next_leader(state, Traffic::Etcd, self.cluster.etcd_leader);
@@ -332,10 +376,7 @@ impl World {
     }
 
     fn acts(&mut self, action: Action, kind: &'static str) -> bool {
-        let is_permitted = self
-            .gate
-            .permit(&self.policy, action, "", "", self.now_ms)
-            .is_ok();
+        let is_permitted = self.gate.permit(action, "", "").is_some();
         self.outcome
             .actions
             .extend(is_permitted.then_some((self.now_ms - self.began_ms, kind)));
@@ -405,7 +446,8 @@ impl World {
             match client.server.map(|server| self.servers[server].condition) {
                 Some(Condition::Serving(ms)) if self.now_ms >= client.request_ms + ms => {
                     self.outcome.served += 1;
-                    self.outcome.heavy_served += usize::from(self.weight(index) > 1);
+                    self.outcome.heavy_served +=
+                        usize::from(self.weight(index) > self.situation.load);
                     self.clients[index].request_ms = self.now_ms + 1_000;
                 }
                 None if self.now_ms >= client.request_ms => {
@@ -459,11 +501,12 @@ impl World {
                 (self.cluster.report(self.cluster.host(name), &plan), 100),
             );
             for effect in plan.effects {
-                if !matches!(effect, Effect::StopHung { .. })
-                    || self.acts(Action::RestartHung, "kill")
-                {
-                    self.cluster.carry_out(name, &effect);
+                if matches!(effect, Effect::StopHung { .. }) {
+                    self.outcome
+                        .actions
+                        .push((self.now_ms - self.began_ms, "kill"));
                 }
+                self.cluster.carry_out(name, &effect);
             }
         }
         // The agents have no leader during an interruption.
@@ -480,9 +523,9 @@ impl World {
             health,
             now_ms: self.now_ms,
         });
-        let plan = self
-            .cluster
-            .with_reports(&reports, |cx| plan_cluster(&ClusterCx { health, ..*cx }));
+        let plan = self.cluster.with_reports(&reports, |cx| {
+            self.cluster.plan_for(&ClusterCx { health, ..*cx })
+        });
         self.move_vip(wanted.map(|wanted| wanted.to));
         for effect in plan.effects {
             self.cluster.carry_out("cp1", &effect);

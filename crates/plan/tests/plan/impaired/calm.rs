@@ -5,17 +5,17 @@ use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{CauseFact, ComponentState, CrashFact};
 use khactl_model::health::{Avoided, Demand};
+use khactl_plan::ClusterCx;
 use khactl_plan::effect::Effect;
 use khactl_plan::health::{
     Backends, BackendsCx, Cause, Health, LinkFault, Mark, MovableRole, Need, Overload, Port,
     Slowness, Succession, Traffic, successor,
 };
-use khactl_plan::{ClusterCx, plan_cluster};
 use std::sync::Arc;
 
 use super::after;
 use super::world::Fault::{Cpu, Disk, EtcdPort, Mtu};
-use crate::fake::FakeCluster;
+use crate::fake::{FakeCluster, plan_as_new_leader};
 
 fn overloaded() -> Health {
     let fault = Overload {
@@ -72,9 +72,10 @@ fn a_slow_api_server_keeps_its_connections_unless_the_slowness_lasts() {
             state: &world.cluster.state,
             own_id: 1,
             silent: &[].into(),
+            gate: &world.cluster,
             now_ms: world.now_ms + at_ms,
         };
-        let treatment = backends.decide(&cx, |_, _, _| true);
+        let (treatment, _) = backends.decide(&cx);
         assert_eq!(treatment.avoided, [(1, expected)].into(), "{at_ms} ms");
     }
 }
@@ -121,9 +122,10 @@ fn an_agent_that_lacks_cpu_time_gives_no_reason_to_reset_connections() {
             state: &world.cluster.state,
             own_id: 1,
             silent: &[].into(),
+            gate: &world.cluster,
             now_ms: world.now_ms,
         };
-        let treatment = Backends::default().decide(&cx, |_, _, _| true);
+        let (treatment, _) = Backends::default().decide(&cx);
         assert_eq!(treatment.spared.contains(&2), is_spared);
     }
 }
@@ -163,7 +165,9 @@ fn a_restart_that_is_held_back_does_not_delay_an_operators_maintenance() {
         (&paused, false),
         (&overloaded(), false),
     ] {
-        let plan = cluster.with_reports(&reports, |cx| plan_cluster(&ClusterCx { health, ..*cx }));
+        let plan = cluster.with_reports(&reports, |cx| {
+            plan_as_new_leader(&ClusterCx { health, ..*cx })
+        });
         let expected = if restarts { "restarts" } else { "leadership" };
         assert!(plan.status.why().contains(expected), "{plan:?}");
     }
@@ -192,7 +196,9 @@ fn a_rollout_waits_for_a_broken_api_server_but_not_for_a_busy_one() {
         }
     }
     for (health, proceeds) in [(Health::none(), false), (&overloaded(), true)] {
-        let plan = cluster.with_reports(&reports, |cx| plan_cluster(&ClusterCx { health, ..*cx }));
+        let plan = cluster.with_reports(&reports, |cx| {
+            plan_as_new_leader(&ClusterCx { health, ..*cx })
+        });
         let drains = matches!(
             plan.effects[..],
             [Effect::Propose(Command::DrainHost { .. })]

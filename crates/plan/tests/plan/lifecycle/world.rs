@@ -7,7 +7,7 @@ use khactl_model::state::{Key, READ_KEYS, Role};
 use khactl_plan::cluster::agreement;
 use khactl_plan::effect::Effect;
 use khactl_plan::operation::RotationTask;
-use khactl_plan::{ClusterCx, Plan, plan_cluster};
+use khactl_plan::{ClusterCx, Plan};
 use std::collections::BTreeMap;
 
 use super::actions::Request;
@@ -186,7 +186,7 @@ impl World {
         let has_quorum = !data::quorum(&self.cluster).is_empty();
         self.cluster.with_reports(reports, |cx| {
             let etcd_members = cx.etcd_members.filter(|_| has_quorum);
-            plan_cluster(&ClusterCx {
+            self.cluster.plan_for(&ClusterCx {
                 etcd_members,
                 etcd_hashes: cx.etcd_hashes.filter(|_| self.compares(reports)),
                 ..*cx

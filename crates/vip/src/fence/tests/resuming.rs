@@ -59,14 +59,37 @@ fn a_stopped_leader_is_resumed_after_a_renewal_or_else_killed() {
     assert_eq!(overdue(&mut fence, START + LEADER.kill_after), [50]);
 }
 
-#[test]
-fn a_new_khavip_kills_an_overdue_leader_but_no_standby() {
-    let mut fence = Fence::new(1, 77, START - SILENCE);
+/// A khavip that starts with a leader and a standby, whose predecessor stored this contact time.
+fn successor(inherited: u64) -> Fence {
+    let mut fence = Fence::new(1, 77, inherited);
     fence.configure(members(1, &[1, 2, 3]), true, START);
     fence.guard([process(50), process(51)].into_iter(), START);
     fence.order(process(50), LEADER, START);
     fence.order(process(51), STANDBY, START);
-    assert_eq!(overdue(&mut fence, START), [50]);
+    fence
+}
+
+#[test]
+fn a_new_khavip_kills_a_leader_that_cannot_be_resumed_but_no_standby() {
+    for inherited in [0, START.saturating_sub(LEADER.kill_after)] {
+        assert_eq!(overdue(&mut successor(inherited), START), [50]);
+    }
+}
+
+#[test]
+fn a_slow_replacement_of_khavip_holds_the_leader_only_until_its_lease_is_renewed() {
+    let inherited = START - 2 * SILENCE;
+    let mut fence = successor(inherited);
+    assert_eq!(overdue(&mut fence, START), [0_u32; 0]);
+    assert!(fence.stopped().eq([(0, process(50))]));
+    assert!(!resume(&mut fence, inherited, START));
+    assert_eq!(
+        overdue(&mut fence.clone(), inherited + LEADER.kill_after),
+        [50]
+    );
+    query(&mut fence, START, &[2]);
+    assert_eq!(fence.stopped().count(), 1, "contact alone resumes nothing");
+    assert!(resume(&mut fence, START, START));
 }
 
 #[derive(Clone, Copy)]
