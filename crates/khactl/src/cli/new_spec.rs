@@ -125,8 +125,7 @@ pub(super) fn kubernetes(text: &str) -> Result<String, String> {
         .or_else(|| requested_minor(text).map(|minor| format!("v1.{minor}")))
         .ok_or_else(|| {
             format!(
-                "expected a version such as {DEFAULT_KUBERNETES} or v1.{}, or `stable`",
-                STABLE_MINOR
+                "expected a version such as {DEFAULT_KUBERNETES} or v1.{STABLE_MINOR}, or `stable`"
             )
         })
 }
