@@ -176,7 +176,7 @@ fn long_an_early_election_needs_both_signs_and_a_needless_one_loses_nothing() {
     cluster.step("lost writes are also ended when only etcd crashes");
     let leader = etcd_leader(cluster);
     waiting_writers_outlast(cluster, || {
-        assert_eq!(cluster.host(&leader).signal("etcd", Signal::KILL), 1)
+        assert_eq!(cluster.host(&leader).signal("etcd", Signal::KILL), 1);
     });
     assert_eq!(writer.verify(cluster).1, [""; 0], "acknowledged and lost");
 }

@@ -46,7 +46,7 @@ fn a_service_at_the_vip_and_a_stateful_pod_survive_a_lost_node_and_a_node_repair
         cluster.inside(CLIENT, || {
             until("the other replica answers", SOON, || {
                 extension.works(&mut api).then_some(())
-            })
+            });
         });
     }
     // Kubernetes would mark the Node first, so khactl has withdrawn the Pod.

@@ -225,7 +225,7 @@ impl World {
             }
             Message::TimeoutNow if member.vote != Some(id) => self.campaign(id),
             Message::AskConsent if consents(member, term, from, forgets) => {
-                self.send(id, from, term, Message::Consent)
+                self.send(id, from, term, Message::Consent);
             }
             Message::Consent => {
                 if let Some((_, granted, _)) =
