@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::{Api, Cluster, SOON, until};
 
 /// client-go closes a connection that has been silent for this long.
-const PATIENCE: Duration = Duration::from_secs(45);
+const WAITING_TIMEOUT: Duration = Duration::from_secs(45);
 
 #[derive(Debug, Clone, Copy)]
 pub enum Extension {
@@ -25,11 +25,19 @@ impl Extension {
         let answer = match self {
             Self::Webhook => {
                 let path = "/api/v1/namespaces/default/resourcequotas?dryRun=All";
-                api.call("POST", path, r#"{"metadata": {"name": "probe"}}"#, PATIENCE)
+                api.call(
+                    "POST",
+                    path,
+                    r#"{"metadata": {"name": "probe"}}"#,
+                    WAITING_TIMEOUT,
+                )
             }
-            Self::AggregatedApi => {
-                api.call("GET", "/apis/external.metrics.k8s.io/v1beta1", "", PATIENCE)
-            }
+            Self::AggregatedApi => api.call(
+                "GET",
+                "/apis/external.metrics.k8s.io/v1beta1",
+                "",
+                WAITING_TIMEOUT,
+            ),
         };
         answer.is_ok_and(|answer| answer.status < 300)
     }

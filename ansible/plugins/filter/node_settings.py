@@ -157,7 +157,7 @@ def kept_settings(document: Settings | None, from_backup: bool = False) -> dict[
     kept["minVersion"] = (addons.get("coredns") or {}).get("minVersion")
     kept.update({name: {"enabled": (addons[name] or {}).get("enabled", True)} for name in KEPT_ADDONS if name in addons})
     if (addons.get("metricsServer") or {}).get("minVersion"):
-        kept["metricsServer"]["minVersion"] = addons["metricsServer"]["minVersion"]
+        kept["metricsServer"] = {"enabled": addons["metricsServer"].get("enabled", True), "minVersion": addons["metricsServer"]["minVersion"]}
     return {name: value for name, value in kept.items() if value is not None and (name in KEPT_FLAGS or not from_backup)}
 
 

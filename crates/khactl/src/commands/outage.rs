@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::output::table;
 
 /// client-go has no timeout of its own, and closes a connection that has been silent for this long.
-pub(super) const PATIENCE: std::time::Duration = std::time::Duration::from_secs(45);
+pub(super) const WAITING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(45);
 
 /// What clients observed during one event.
 #[derive(Debug, Serialize)]

@@ -10,7 +10,7 @@ use super::probe::json;
 use super::until_closed::until_closed;
 use crate::cli::LabWriteArgs;
 use crate::commands::outage::api::Api;
-use crate::commands::outage::{PATIENCE, kubeconfig};
+use crate::commands::outage::{WAITING_TIMEOUT, kubeconfig};
 use crate::failure::Failure;
 use crate::output::line;
 
@@ -21,7 +21,7 @@ pub(super) const LABEL: &str = "khactl-lab-write";
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(args: &LabWriteArgs) -> Result<(), Failure> {
-    let timeout = if args.wait { PATIENCE } else { TIMEOUT };
+    let timeout = if args.wait { WAITING_TIMEOUT } else { TIMEOUT };
     let mut api = Api::new(kubeconfig::read(&args.kubeconfig)?, timeout);
     let mut tick = tokio::time::interval(Duration::from_millis(args.every_ms.max(1)));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

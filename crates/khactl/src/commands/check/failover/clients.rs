@@ -15,7 +15,7 @@ use super::history::WATCH;
 use crate::commands::outage::api::Api;
 use crate::commands::outage::kubeconfig::Access;
 use crate::commands::outage::probe::Probe;
-use crate::commands::outage::{PATIENCE, sample};
+use crate::commands::outage::{WAITING_TIMEOUT, sample};
 use crate::failure::Failure;
 use crate::output::warn;
 use crate::timestamp;
@@ -80,7 +80,7 @@ impl Clients {
             outcome = work => outcome,
             outcome = connect => outcome,
             () = self.write(SampleKind::Write, self.timeout) => Ok(()),
-            () = self.write(SampleKind::WaitingWrite, PATIENCE) => Ok(()),
+            () = self.write(SampleKind::WaitingWrite, WAITING_TIMEOUT) => Ok(()),
             () = self.watch() => Ok(()),
         };
         for _ in 0..DELETE_ATTEMPTS {
