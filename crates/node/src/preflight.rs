@@ -141,7 +141,7 @@ pub(crate) fn for_kubelet(config: &Config, desired: Option<&Desired>) -> Vec<Fin
             "runtime",
             codes::NODE_HOST_OCCUPIED,
             &other_installations(config),
-            "stop and disable the other kubelet or containerd, and Docker, which starts containerd; then remove any files named here; on a kubeadm node, drain it and run `kubeadm reset` first",
+            "stop and disable the other kubelet or containerd, and Docker, which starts containerd; on a kubeadm node, drain it and run `kubeadm reset`; if a path named here remains, reboot and rename it, but do not delete it, because volumes may be mounted below it",
         ),
         resolver(config, wanted),
     ]
