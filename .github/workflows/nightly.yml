@@ -15,10 +15,24 @@ jobs:
       command: make audit
       minutes: 30
 
+  # These are the parts of `make test-all`. Together they may exceed the six hours that a job has.
   test-all:
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - test-long GROUP=unit
+          - test-long GROUP=data
+          - test-long GROUP=lifecycle
+          - test-long GROUP=nodes
+          - test-long GROUP=cluster
+          - test-bench
+          - test-upgrade
+          - test-rollout
+          - test-releases BRIEF=1
     uses: ./.github/workflows/run.yml
     with:
-      command: make test-all
+      command: make ${{ matrix.part }}
 
   chaos:
     uses: ./.github/workflows/run.yml
@@ -31,8 +45,12 @@ jobs:
       matrix:
         # The minor versions that upstream supports. Each runs in its newest patch release.
         minor: ["1.35", "1.36", "1.37"]
+        # New clusters get etcd 3.6, and upgraded ones may still have 3.5.
+        etcd: ["3.6.17"]
+        include:
+          - {minor: "1.35", etcd: "3.5.30"}
     uses: ./.github/workflows/run.yml
     with:
       command: >-
         patch="$(curl -fsSL https://dl.k8s.io/release/stable-${{ matrix.minor }}.txt)" &&
-        make test-releases RELEASES="${patch:?upstream has no such release}"
+        KHACTL_ETCD=${{ matrix.etcd }} make test-releases RELEASES="${patch:?upstream has no such release}"

@@ -41,10 +41,10 @@ jobs:
     runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: release-${{ matrix.arch }}
           path: release
@@ -73,10 +73,10 @@ jobs:
       contents: write
       id-token: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: release-*
           path: built
@@ -85,14 +85,18 @@ jobs:
         run: |
           scripts/release merge release built/release-amd64 built/release-arm64
           echo "version=${GITHUB_REF_NAME#v}" >>"$GITHUB_OUTPUT"
-      - uses: actions/attest-build-provenance@v3
+      # GitHub attests for a private repository only on its Enterprise Cloud plan.
+      - uses: actions/attest@v4
+        if: ${{ !github.event.repository.private }}
         with:
           subject-checksums: release/SHA256SUMS
-      - uses: actions/attest-sbom@v3
+      - uses: actions/attest@v4
+        if: ${{ !github.event.repository.private }}
         with:
           subject-path: release/*amd64.deb, release/*x86_64.rpm, release/*amd64.tar.gz
           sbom-path: release/khactl-${{ steps.merge.outputs.version }}-linux-amd64.cdx.json
-      - uses: actions/attest-sbom@v3
+      - uses: actions/attest@v4
+        if: ${{ !github.event.repository.private }}
         with:
           subject-path: release/*arm64.deb, release/*aarch64.rpm, release/*arm64.tar.gz
           sbom-path: release/khactl-${{ steps.merge.outputs.version }}-linux-arm64.cdx.json
