@@ -33,6 +33,15 @@ pub(crate) struct AdminService {
 
 pub(super) type ProgressStream = Pin<Box<dyn Stream<Item = Result<v1::Progress, Status>> + Send>>;
 
+/// What an operation gets from the call that starts it.
+pub(super) struct Call<R> {
+    pub agent: Arc<Agent>,
+    /// The caller's name in the audit log.
+    pub actor: String,
+    pub request: R,
+    pub progress: ProgressSender,
+}
+
 impl AdminService {
     pub(crate) fn new(agent: Arc<Agent>) -> Self {
         Self { agent }
@@ -77,21 +86,26 @@ impl AdminService {
 
     /// Runs an operation to completion and streams its progress. The operation continues if the caller disconnects. Its progress
     /// and its error can quote a component, so they are redacted unless the caller is an admin.
-    pub(super) fn spawn_operation<F>(
+    pub(super) fn spawn_operation<R, F>(
         &self,
-        caller: &net::Caller,
+        request: Request<R>,
         name: &'static str,
-        run: impl FnOnce(Arc<Agent>, ProgressSender) -> F,
+        run: impl FnOnce(Call<R>) -> F,
     ) -> Response<ProgressStream>
     where
         F: Future<Output = Result<(), AgentError>> + Send + 'static,
     {
         let (sender, receiver) = mpsc::channel(64);
-        let progress = ProgressSender {
-            lines: sender.clone(),
-            client_has_timeout: caller.has_timeout,
-        };
-        let run = run(Arc::clone(&self.agent), progress);
+        let caller = &net::caller(&request);
+        let run = run(Call {
+            agent: Arc::clone(&self.agent),
+            actor: access::actor(&self.agent, caller),
+            request: request.into_inner(),
+            progress: ProgressSender {
+                lines: sender.clone(),
+                client_has_timeout: caller.has_timeout,
+            },
+        });
         let stopping = self.agent.tasks.stopping();
         self.agent.tasks.spawn(name, async move {
             tokio::select! {
@@ -171,14 +185,16 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::InitRequest>,
     ) -> Result<Response<Self::InitStream>, Status> {
-        let caller = net::caller(&request);
-        let actor = self.actor(&request);
-        let request = request.into_inner();
-        Ok(
-            self.spawn_operation(&caller, "init", |agent, sender| async move {
-                Box::pin(init::run(&agent, &actor, &request, None, &sender)).await
-            }),
-        )
+        Ok(self.spawn_operation(request, "init", |call| async move {
+            Box::pin(init::run(
+                &call.agent,
+                &call.actor,
+                &call.request,
+                None,
+                &call.progress,
+            ))
+            .await
+        }))
     }
 
     type JoinStream = ProgressStream;
@@ -187,13 +203,9 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<Self::JoinStream>, Status> {
-        let caller = net::caller(&request);
-        let request = request.into_inner();
-        Ok(
-            self.spawn_operation(&caller, "join", |agent, sender| async move {
-                join::run(&agent, &request, &sender).await
-            }),
-        )
+        Ok(self.spawn_operation(request, "join", |call| async move {
+            join::run(&call.agent, &call.request, &call.progress).await
+        }))
     }
 
     type RemoveStream = ProgressStream;
@@ -202,14 +214,9 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RemoveHostRequest>,
     ) -> Result<Response<Self::RemoveStream>, Status> {
-        let caller = net::caller(&request);
-        let actor = self.actor(&request);
-        let request = request.into_inner();
-        Ok(
-            self.spawn_operation(&caller, "remove", |agent, sender| async move {
-                remove::run(&agent, &actor, &request, &sender).await
-            }),
-        )
+        Ok(self.spawn_operation(request, "remove", |call| async move {
+            remove::run(&call.agent, &call.actor, &call.request, &call.progress).await
+        }))
     }
 
     type LeaveStream = ProgressStream;
@@ -218,14 +225,9 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::LeaveRequest>,
     ) -> Result<Response<Self::LeaveStream>, Status> {
-        let caller = net::caller(&request);
-        let actor = self.actor(&request);
-        let request = request.into_inner();
-        Ok(
-            self.spawn_operation(&caller, "leave", |agent, sender| async move {
-                leave::run(&agent, &actor, &request, &sender).await
-            }),
-        )
+        Ok(self.spawn_operation(request, "leave", |call| async move {
+            leave::run(&call.agent, &call.actor, &call.request, &call.progress).await
+        }))
     }
 
     type RecoverStream = ProgressStream;
@@ -234,13 +236,9 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RecoverRequest>,
     ) -> Result<Response<Self::RecoverStream>, Status> {
-        let caller = net::caller(&request);
-        let actor = self.actor(&request);
-        Ok(
-            self.spawn_operation(&caller, "recover", |agent, sender| async move {
-                recover::run(&agent, &actor, false, &sender).await
-            }),
-        )
+        Ok(self.spawn_operation(request, "recover", |call| async move {
+            recover::run(&call.agent, &call.actor, false, &call.progress).await
+        }))
     }
 
     async fn reset(
@@ -361,14 +359,10 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RestartRequest>,
     ) -> Result<Response<Self::RestartStream>, Status> {
-        let actor = self.actor(&request);
-        let (caller, member) = (net::caller(&request), self.member(restart::CONTEXT)?);
-        let request = request.into_inner();
-        Ok(
-            self.spawn_operation(&caller, "restart", |_, sender| async move {
-                restart::run(&member, &actor, &request, &sender).await
-            }),
-        )
+        let member = self.member(restart::CONTEXT)?;
+        Ok(self.spawn_operation(request, "restart", |call| async move {
+            restart::run(&member, &call.actor, &call.request, &call.progress).await
+        }))
     }
 
     async fn create_token(

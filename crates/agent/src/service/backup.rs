@@ -1,7 +1,6 @@
 //! The `Backups` service.
 
 use khactl_proto::v1::{self, backups_server::Backups};
-use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -57,13 +56,16 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::RestoreRequest>,
     ) -> Result<Response<Self::RestoreStream>, Status> {
-        let caller = net::caller(&request);
-        let (actor, request) = (self.actor(&request), request.into_inner());
-        Ok(
-            self.spawn_operation(&caller, "restore", |agent, sender| async move {
-                restore::run(&agent, &actor, &request, false, &sender).await
-            }),
-        )
+        Ok(self.spawn_operation(request, "restore", |call| async move {
+            restore::run(
+                &call.agent,
+                &call.actor,
+                &call.request,
+                false,
+                &call.progress,
+            )
+            .await
+        }))
     }
 
     type RehearseStream = ProgressStream;
@@ -72,13 +74,16 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::RestoreRequest>,
     ) -> Result<Response<Self::RehearseStream>, Status> {
-        let caller = net::caller(&request);
-        let (actor, request) = (self.actor(&request), request.into_inner());
-        Ok(
-            self.spawn_operation(&caller, "restore", |agent, sender| async move {
-                restore::run(&agent, &actor, &request, true, &sender).await
-            }),
-        )
+        Ok(self.spawn_operation(request, "restore", |call| async move {
+            restore::run(
+                &call.agent,
+                &call.actor,
+                &call.request,
+                true,
+                &call.progress,
+            )
+            .await
+        }))
     }
 
     type DrillStream = ProgressStream;
@@ -87,13 +92,16 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::DrillRequest>,
     ) -> Result<Response<Self::DrillStream>, Status> {
-        let caller = net::caller(&request);
-        let (member, target) = (self.member(drill::CONTEXT)?, request.into_inner().target);
-        Ok(
-            self.spawn_operation(&caller, "drill", |agent: Arc<_>, sender| async move {
-                Box::pin(backup::drill(&agent, &member, &target, &sender)).await
-            }),
-        )
+        let member = self.member(drill::CONTEXT)?;
+        Ok(self.spawn_operation(request, "drill", |call| async move {
+            Box::pin(backup::drill(
+                &call.agent,
+                &member,
+                &call.request.target,
+                &call.progress,
+            ))
+            .await
+        }))
     }
 
     async fn delete_history(

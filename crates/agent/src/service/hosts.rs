@@ -4,7 +4,6 @@ use khactl_proto::v1::{self, hosts_server::Hosts};
 use tonic::{Request, Response, Status};
 
 use super::admin::{AdminService, ProgressStream};
-use crate::net;
 use crate::operation::{drain, reboot};
 
 #[tonic::async_trait]
@@ -15,13 +14,10 @@ impl Hosts for AdminService {
         &self,
         request: Request<v1::RebootRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, member) = (self.actor(&request), self.member(reboot::CONTEXT)?);
-        let caller = net::caller(&request);
-        Ok(
-            self.spawn_operation(&caller, "reboot", |_, sender| async move {
-                reboot::run(&member, &actor, request.get_ref(), &sender).await
-            }),
-        )
+        let member = self.member(reboot::CONTEXT)?;
+        Ok(self.spawn_operation(request, "reboot", |call| async move {
+            reboot::run(&member, &call.actor, &call.request, &call.progress).await
+        }))
     }
 
     async fn plan_reboot(
@@ -39,11 +35,10 @@ impl Hosts for AdminService {
         &self,
         request: Request<v1::SetMaintenanceRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, member) = (self.actor(&request), self.member(drain::CONTEXT)?);
-        let caller = net::caller(&request);
+        let member = self.member(drain::CONTEXT)?;
         Ok(
-            self.spawn_operation(&caller, "maintenance", |_, sender| async move {
-                drain::set_maintenance(&member, &actor, request.get_ref(), &sender).await
+            self.spawn_operation(request, "maintenance", |call| async move {
+                drain::set_maintenance(&member, &call.actor, &call.request, &call.progress).await
             }),
         )
     }

@@ -4,7 +4,6 @@ use khactl_proto::v1::{self, keys_server::Keys};
 use tonic::{Request, Response, Status};
 
 use super::admin::{AdminService, ProgressStream};
-use crate::net;
 use crate::operation::rotate::{self, CONTEXT};
 use crate::operation::{company_ca, init};
 use crate::status::encryption;
@@ -17,13 +16,17 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::RotateRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let caller = net::caller(&request);
-        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        Ok(
-            self.spawn_operation(&caller, "rotate", |agent, sender| async move {
-                rotate::run(&agent, &member, &actor, request.get_ref(), &sender).await
-            }),
-        )
+        let member = self.member(CONTEXT)?;
+        Ok(self.spawn_operation(request, "rotate", |call| async move {
+            rotate::run(
+                &call.agent,
+                &member,
+                &call.actor,
+                &call.request,
+                &call.progress,
+            )
+            .await
+        }))
     }
 
     async fn request_ca(
@@ -42,13 +45,10 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::InstallCaRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let caller = net::caller(&request);
-        let (actor, member) = (self.actor(&request), self.member(company_ca::INSTALL)?);
-        Ok(
-            self.spawn_operation(&caller, "rotate", |_, sender| async move {
-                company_ca::install(&member, &actor, request.get_ref(), &sender).await
-            }),
-        )
+        let member = self.member(company_ca::INSTALL)?;
+        Ok(self.spawn_operation(request, "rotate", |call| async move {
+            company_ca::install(&member, &call.actor, &call.request, &call.progress).await
+        }))
     }
 
     type InitWithCaStream = ProgressStream;
@@ -57,26 +57,23 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::InitWithCaRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let caller = net::caller(&request);
-        let actor = self.actor(&request);
-        let v1::InitWithCaRequest {
-            spec_yaml,
-            file,
-            chain_pem,
-            key_pem,
-        } = request.into_inner();
-        let key_pem = zeroize::Zeroizing::new(key_pem);
-        let request = v1::InitRequest {
-            spec_yaml,
-            file,
-            ..Default::default()
-        };
-        Ok(
-            self.spawn_operation(&caller, "init", |agent, sender| async move {
-                let ca = Some((chain_pem.as_str(), key_pem.as_str()));
-                Box::pin(init::run(&agent, &actor, &request, ca, &sender)).await
-            }),
-        )
+        Ok(self.spawn_operation(request, "init", |call| async move {
+            let key_pem = zeroize::Zeroizing::new(call.request.key_pem);
+            let request = v1::InitRequest {
+                spec_yaml: call.request.spec_yaml,
+                file: call.request.file,
+                ..Default::default()
+            };
+            let ca = Some((call.request.chain_pem.as_str(), key_pem.as_str()));
+            Box::pin(init::run(
+                &call.agent,
+                &call.actor,
+                &request,
+                ca,
+                &call.progress,
+            ))
+            .await
+        }))
     }
 
     type ResumeStream = ProgressStream;
@@ -85,13 +82,10 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::ResumeRotationRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let caller = net::caller(&request);
-        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        Ok(
-            self.spawn_operation(&caller, "resume", |_, sender| async move {
-                rotate::resume(&member, &actor, request.get_ref().drop, &sender).await
-            }),
-        )
+        let member = self.member(CONTEXT)?;
+        Ok(self.spawn_operation(request, "resume", |call| async move {
+            rotate::resume(&member, &call.actor, call.request.drop, &call.progress).await
+        }))
     }
 
     type RenewStream = ProgressStream;
@@ -100,12 +94,10 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        Ok(
-            self.spawn_operation(&net::caller(&request), "renew", |_, sender| async move {
-                rotate::renew(&member, &actor, &sender).await
-            }),
-        )
+        let member = self.member(CONTEXT)?;
+        Ok(self.spawn_operation(request, "renew", |call| async move {
+            rotate::renew(&member, &call.actor, &call.progress).await
+        }))
     }
 
     async fn encryption(

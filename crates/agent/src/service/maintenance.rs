@@ -3,19 +3,17 @@
 use khactl_proto::v1::{self, begin_maintenance_request::Work, maintenance_server::Maintenance};
 use tonic::{Request, Response, Status};
 
-use super::access;
 use super::admin::{AdminService, ProgressStream};
 use crate::lifecycle::reset;
-use crate::net::{self, Caller};
 use crate::operation::{import, maintenance, recover};
 
 impl AdminService {
-    fn maintain(&self, caller: &Caller, work: Work) -> Result<Response<ProgressStream>, Status> {
-        let (context, kind, _) = maintenance::describe(&work);
-        let (actor, member) = (access::actor(&self.agent, caller), self.member(context)?);
+    fn maintain(&self, request: Request<Work>) -> Result<Response<ProgressStream>, Status> {
+        let (context, kind, _) = maintenance::describe(request.get_ref());
+        let member = self.member(context)?;
         Ok(
-            self.spawn_operation(caller, kind.as_str(), |_, sender| async move {
-                maintenance::run(&member, &actor, &work, &sender).await
+            self.spawn_operation(request, kind.as_str(), |call| async move {
+                maintenance::run(&member, &call.actor, &call.request, &call.progress).await
             }),
         )
     }
@@ -29,7 +27,7 @@ impl Maintenance for AdminService {
         &self,
         request: Request<v1::RepairRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        self.maintain(&net::caller(&request), Work::Repair(request.into_inner()))
+        self.maintain(request.map(Work::Repair))
     }
 
     type DefragmentStream = ProgressStream;
@@ -38,10 +36,7 @@ impl Maintenance for AdminService {
         &self,
         request: Request<v1::DefragmentRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        self.maintain(
-            &net::caller(&request),
-            Work::Defragment(request.into_inner()),
-        )
+        self.maintain(request.map(Work::Defragment))
     }
 
     async fn disarm(
@@ -68,12 +63,9 @@ impl Maintenance for AdminService {
         &self,
         request: Request<v1::RecoverRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (caller, actor) = (net::caller(&request), self.actor(&request));
-        Ok(
-            self.spawn_operation(&caller, "recover", |agent, sender| async move {
-                recover::run(&agent, &actor, true, &sender).await
-            }),
-        )
+        Ok(self.spawn_operation(request, "recover", |call| async move {
+            recover::run(&call.agent, &call.actor, true, &call.progress).await
+        }))
     }
 
     async fn check_reset(

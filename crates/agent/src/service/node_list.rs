@@ -4,7 +4,6 @@ use khactl_proto::v1::{self, nodes_server};
 use tonic::{Request, Response, Status};
 
 use super::admin::{AdminService, ProgressStream};
-use crate::net;
 use crate::nodes::fence_command::CHECK_CONTEXT;
 use crate::operation::fence;
 use crate::reconcile::nodes::fencing::CONTEXT;
@@ -29,19 +28,16 @@ impl nodes_server::Nodes for AdminService {
         &self,
         request: Request<v1::FenceNodeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        let caller = net::caller(&request);
-        Ok(
-            self.spawn_operation(&caller, "fence", |_, sender| async move {
-                Box::pin(fence::run(
-                    &member,
-                    &actor,
-                    &request.get_ref().node,
-                    &sender,
-                ))
-                .await
-            }),
-        )
+        let member = self.member(CONTEXT)?;
+        Ok(self.spawn_operation(request, "fence", |call| async move {
+            Box::pin(fence::run(
+                &member,
+                &call.actor,
+                &call.request.node,
+                &call.progress,
+            ))
+            .await
+        }))
     }
 
     type CheckFencingStream = ProgressStream;
@@ -50,10 +46,10 @@ impl nodes_server::Nodes for AdminService {
         &self,
         request: Request<v1::CheckFencingRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (caller, member) = (net::caller(&request), self.member(CHECK_CONTEXT)?);
+        let member = self.member(CHECK_CONTEXT)?;
         Ok(
-            self.spawn_operation(&caller, "check-fencing", |_, sender| async move {
-                Box::pin(fence::check(&member, &request.get_ref().node, &sender)).await
+            self.spawn_operation(request, "check-fencing", |call| async move {
+                Box::pin(fence::check(&member, &call.request.node, &call.progress)).await
             }),
         )
     }

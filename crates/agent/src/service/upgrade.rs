@@ -4,7 +4,6 @@ use khactl_proto::v1::{self, upgrades_server::Upgrades};
 use tonic::{Request, Response, Status};
 
 use super::admin::{AdminService, ProgressStream};
-use crate::net;
 use crate::operation::upgrade::{self, CONTEXT};
 
 #[tonic::async_trait]
@@ -24,20 +23,17 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let caller = net::caller(&request);
-        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
-        Ok(
-            self.spawn_operation(&caller, "apply", |agent, sender| async move {
-                Box::pin(upgrade::apply(
-                    &agent,
-                    &member,
-                    &actor,
-                    request.get_ref(),
-                    &sender,
-                ))
-                .await
-            }),
-        )
+        let member = self.member(CONTEXT)?;
+        Ok(self.spawn_operation(request, "apply", |call| async move {
+            Box::pin(upgrade::apply(
+                &call.agent,
+                &member,
+                &call.actor,
+                &call.request,
+                &call.progress,
+            ))
+            .await
+        }))
     }
 
     type RollBackStream = ProgressStream;
@@ -46,11 +42,10 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::RollBackUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let caller = net::caller(&request);
-        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
+        let member = self.member(CONTEXT)?;
         Ok(
-            self.spawn_operation(&caller, "roll_back", |_, sender| async move {
-                upgrade::roll_back(&member, &actor, &sender).await
+            self.spawn_operation(request, "roll_back", |call| async move {
+                upgrade::roll_back(&member, &call.actor, &call.progress).await
             }),
         )
     }
@@ -61,12 +56,17 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let caller = net::caller(&request);
-        let (actor, member) = (self.actor(&request), self.member(CONTEXT)?);
+        let member = self.member(CONTEXT)?;
         Ok(
-            self.spawn_operation(&caller, "finalize", |_, sender| async move {
-                let allowed = request.get_ref().allow_removed_apis.unwrap_or(true);
-                Box::pin(upgrade::finalize(&member, &actor, allowed, &sender)).await
+            self.spawn_operation(request, "finalize", |call| async move {
+                let allowed = call.request.allow_removed_apis.unwrap_or(true);
+                Box::pin(upgrade::finalize(
+                    &member,
+                    &call.actor,
+                    allowed,
+                    &call.progress,
+                ))
+                .await
             }),
         )
     }
