@@ -139,7 +139,7 @@ pub enum Command {
     Leave(LeaveArgs),
     /// Recover the cluster on this host alone after permanent quorum loss; rerun to resume
     Recover(RecoverArgs),
-    /// Delete everything that khactl created on this host; rerun to resume
+    /// Delete this host's cluster data and keys; backups stay, and may hold the keys unencrypted; rerun to resume
     Reset(ResetArgs),
     /// Restart a component, one host at a time; rerun to follow a restart in progress
     Restart(RestartArgs),
@@ -212,7 +212,7 @@ pub enum Command {
     },
     /// Serve a read-only status page on this machine's loopback
     Dashboard(DashboardArgs),
-    /// Collect the status, events, spec and logs of all hosts, without secrets
+    /// Archive the status, events, spec and logs of the members; recognized secrets are redacted, but review the archive before you share it
     SupportBundle(SupportBundleArgs),
     /// Manage identities for remote access
     #[command(subcommand)]

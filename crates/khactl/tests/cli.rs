@@ -446,6 +446,7 @@ impl Admin for Fake {
             revision: if request.mode() == Mode::Apply { 5 } else { 4 },
             changes,
             notes: vec!["spec.vip.preference names cp9, which is no host".into()],
+            drains_nodes: request.spec_yaml == "drains",
         }))
     }
 
@@ -945,6 +946,41 @@ fn backends_are_shown_with_their_counters() {
         .map(|line| format!("$ khactl {line}\n{}", fixture.khactl(line)))
         .collect();
     insta::assert_snapshot!(all.join("\n"));
+}
+
+#[test]
+fn a_change_that_drains_nodes_asks_a_person_and_no_script() {
+    let fixture = Fixture::new();
+    fixture.write("drains.yaml", "drains");
+    fixture.write("harmless.yaml", "harmless");
+    // Returns whether the command asked, and whether it applied the spec.
+    let on_terminal = |arguments: &str, typed: &str| {
+        fixture.write("typed", typed);
+        let khactl = env!("CARGO_BIN_EXE_khactl");
+        let line = format!("'{khactl}' --socket khad.sock config apply {arguments}");
+        let output = Command::new("script")
+            .args(["--quiet", "--command", &line, "/dev/null"])
+            .current_dir(fixture.directory.path())
+            .stdin(std::fs::File::open(fixture.path("typed")).unwrap())
+            .output()
+            .unwrap();
+        let shown = String::from_utf8_lossy(&output.stdout);
+        (shown.contains("Type drain"), shown.contains("revision 5"))
+    };
+    assert_eq!(on_terminal("-f drains.yaml", "no\n"), (true, false));
+    assert_eq!(on_terminal("-f drains.yaml", "drain\n"), (true, true));
+    for unasked in [
+        "-f harmless.yaml",
+        "-f drains.yaml --yes",
+        "-f drains.yaml | cat",
+        "-f drains.yaml </dev/null",
+    ] {
+        assert_eq!(on_terminal(unasked, "no\n"), (false, true), "{unasked}");
+    }
+    assert_eq!(
+        on_terminal("-f drains.yaml --dry-run", "no\n"),
+        (false, false)
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `khactl reset`: removes everything that khactl created on this host, and nothing else.
+//! `khactl reset`: removes this host's cluster data and keys. It keeps backups, and everything that khactl did not create.
 //!
 //! ```text
 //! check ─ write state/reset ─ stop khad's tasks ─ stop processes ─ clear kernel state ─ remove files ─▶ as before init

@@ -7,7 +7,8 @@ use khactl_model::command::Command;
 use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::spec::{BalanceMethod, SecuritySpec, ValidSpec};
 use khactl_model::state::ClusterState;
-use khactl_plan::nodes::{adds_builtin_network, pools::drain_note};
+use khactl_plan::nodes::adds_builtin_network;
+use khactl_plan::nodes::pools::{DRAINS_NO_NODE, drain_note};
 use khactl_plan::spec::addresses::vip_notes;
 use khactl_plan::spec::features::spec_requirement;
 use khactl_plan::{
@@ -119,7 +120,9 @@ pub(crate) async fn apply(
     notes.extend(kept_on.then(|| {
         "spec.security.encryptSecrets stays true: encryption cannot be turned off".to_owned()
     }));
-    notes.extend(drain_note(&state, &present, &next));
+    let drain = drain_note(&state, &present, &next).filter(|_| !state.nodes.records.is_empty());
+    let drains_nodes = drain.as_ref().is_some_and(|note| note != DRAINS_NO_NODE);
+    notes.extend(drain);
     notes.extend(workload_notes(&present, &next));
     if mode != Mode::Compare {
         refuse(&changes)?;
@@ -206,6 +209,7 @@ pub(crate) async fn apply(
     Ok(v1::ApplyConfigResponse {
         revision,
         notes,
+        drains_nodes,
         changes: changes.into_iter().map(to_proto).collect(),
     })
 }

@@ -106,6 +106,9 @@ pub enum ConfigCommand {
         /// Validate the spec and show the changes without applying them
         #[arg(long)]
         dry_run: bool,
+        /// Do not ask on a terminal before a change that drains nodes
+        #[arg(long)]
+        yes: bool,
     },
     /// List the stored revisions, newest first
     History,
@@ -114,6 +117,9 @@ pub enum ConfigCommand {
         /// The revision number, from `khactl config history`
         #[arg(value_name = "REVISION")]
         revision: u64,
+        /// Do not ask on a terminal before a change that drains nodes
+        #[arg(long)]
+        yes: bool,
     },
 }
 

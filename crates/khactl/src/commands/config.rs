@@ -1,5 +1,6 @@
 //! `khactl config`: a new spec, and the spec while the cluster runs.
 
+use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use jiff::Timestamp;
@@ -13,6 +14,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::{ConfigCommand, ConfigInitArgs, Format};
+use crate::commands::confirmation::confirm;
 use crate::commands::{new_spec, spec_file};
 use crate::connection::Agent;
 use crate::failure::Failure;
@@ -80,6 +82,7 @@ pub(super) async fn run(
             file,
             skip_registry_check,
             dry_run,
+            yes,
         } => {
             let mode = if *dry_run {
                 Mode::Rehearse
@@ -88,9 +91,14 @@ pub(super) async fn run(
             };
             let mut request = of_file(file, mode)?;
             request.skip_registry_check = *skip_registry_check;
+            confirm_drain(agent, &request, *yes, output).await?;
             send(agent, request, output).await
         }
-        ConfigCommand::Rollback { revision } => rollback(agent, *revision, output).await,
+        ConfigCommand::Rollback { revision, yes } => {
+            let request = rollback(agent, *revision).await?;
+            confirm_drain(agent, &request, *yes, output).await?;
+            send(agent, request, output).await
+        }
     }
 }
 
@@ -196,7 +204,7 @@ async fn history(agent: &Agent, output: Output) -> Result<(), Failure> {
     })
 }
 
-async fn rollback(agent: &Agent, revision: u64, output: Output) -> Result<(), Failure> {
+async fn rollback(agent: &Agent, revision: u64) -> Result<ApplyConfigRequest, Failure> {
     let known = revisions(agent, CHANGE).await?;
     let present = known.last().cloned().unwrap_or_default();
     let Some(spec) = known.into_iter().find(|spec| spec.revision == revision) else {
@@ -207,15 +215,14 @@ async fn rollback(agent: &Agent, revision: u64, output: Output) -> Result<(), Fa
             "`khactl config history` lists the stored revisions",
         ));
     };
-    let request = ApplyConfigRequest {
+    Ok(ApplyConfigRequest {
         mode: Mode::Apply.into(),
         spec_yaml: with_present_bundle(&spec.yaml, &present.yaml).unwrap_or(spec.yaml),
         file: format!("revision {revision}"),
         based_on: present.revision,
         // A rollback must work while a registry or the proxy is down.
         skip_registry_check: true,
-    };
-    send(agent, request, output).await
+    })
 }
 
 /// `None` unless an upgrade has changed the bundle since. Only an upgrade changes it back.
@@ -233,16 +240,40 @@ fn with_present_bundle(earlier: &str, present: &str) -> Option<String> {
     )
 }
 
+/// Asks before a change that drains nodes, if a person runs the command. Ansible and other programs may pass their terminal on as
+/// standard input, but they read the output.
+async fn confirm_drain(
+    agent: &Agent,
+    request: &ApplyConfigRequest,
+    yes: bool,
+    output: Output,
+) -> Result<(), Failure> {
+    let is_person =
+        io::stdin().is_terminal() && io::stdout().is_terminal() && output.format == Format::Table;
+    if yes || !is_person || request.mode() != Mode::Apply {
+        return Ok(());
+    }
+    let mut dry_run = request.clone();
+    dry_run.set_mode(Mode::Rehearse);
+    dry_run.skip_registry_check = true;
+    let answer = ask(agent, dry_run).await?;
+    if !answer.drains_nodes {
+        return Ok(());
+    }
+    let changes = render(Mode::Compare, &outcome(Mode::Compare, answer));
+    let what = format!("{changes}\nThis change drains nodes, which evicts their Pods");
+    confirm(CHANGE, &what, "drain")
+}
+
+async fn ask(agent: &Agent, request: ApplyConfigRequest) -> Result<ApplyConfigResponse, Failure> {
+    let answer = agent.connect().await?.apply_config(request).await;
+    let answer = answer.map_err(|status| failure(agent, CHANGE, &status))?;
+    Ok(answer.into_inner())
+}
+
 async fn send(agent: &Agent, request: ApplyConfigRequest, output: Output) -> Result<(), Failure> {
     let mode = request.mode();
-    let answer = agent
-        .connect()
-        .await?
-        .apply_config(request)
-        .await
-        .map_err(|status| failure(agent, CHANGE, &status))?
-        .into_inner();
-    let outcome = outcome(mode, answer);
+    let outcome = outcome(mode, ask(agent, request).await?);
     output.show(&outcome, || render(mode, &outcome))
 }
 

@@ -63,6 +63,25 @@ Then run:
   khactl config apply -f cluster.yaml";
 
 pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Result<(), Failure> {
+    let outcome = Box::pin(create(agent, args, output)).await;
+    outcome.map_err(|mut failed| {
+        failed
+            .advice
+            .extend(spec_hint(&failed.advice).filter(|_| args.file.is_none()));
+        failed
+    })
+}
+
+/// A further line for advice that names a field of the spec, for a user who has written no spec.
+fn spec_hint(advice: &str) -> Option<&'static str> {
+    let names_field = |word: &str| word.starts_with("spec.") && word != "spec.";
+    advice.split_whitespace().any(names_field).then_some(
+        "\nto set a field of the spec, write it to a file with `khactl config init` and the same options, edit the file, and run \
+         `khactl init -f FILE`",
+    )
+}
+
+async fn create(agent: &Agent, args: &InitArgs, output: Output) -> Result<(), Failure> {
     let read = |path: Option<&Path>| path.map(input::text).transpose();
     let ca = read(args.ca_certificate.as_deref())?.zip(read(args.ca_key.as_deref())?);
     let (spec_yaml, file) = if let Some(path) = &args.file {
@@ -254,6 +273,12 @@ fn refuse_blocking(findings: &[Finding]) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advice_that_names_a_field_says_how_to_get_a_spec() {
+        assert!(spec_hint("set spec.nodes.vxlanPort").is_some_and(|it| it.contains("config init")));
+        assert_eq!(spec_hint("correct the spec. Then run it again"), None);
+    }
 
     fn finding(level: Level, check: &str, code: &str) -> Finding {
         Finding {

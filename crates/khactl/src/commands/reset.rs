@@ -53,7 +53,8 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
             .map(|text| format!("WARNING: {text}.\n"))
             .unwrap_or_default();
         let what = format!(
-            "{warning}This removes everything that khactl created on this host: processes, containers, keys, etcd and Raft data{logs}"
+            "{warning}This removes khactl's processes, containers, keys, etcd and Raft data{logs} from this host. Backups stay, and a \
+             safety backup from an upgrade holds the cluster's keys unencrypted"
         );
         confirm(CONTEXT, &what, "reset")?;
     }

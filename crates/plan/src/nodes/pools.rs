@@ -83,6 +83,9 @@ pub fn undefined<'a>(spec: &ClusterSpec, state: &'a ClusterState) -> Vec<(&'a st
     found.into_iter().map(describe).collect()
 }
 
+/// The only [`drain_note`] that announces no drain.
+pub const DRAINS_NO_NODE: &str = "this drains no node";
+
 /// What `config apply` says about the nodes that a change drains.
 pub fn drain_note(
     state: &ClusterState,
@@ -113,7 +116,7 @@ pub fn drain_note(
     names.retain(|name| changed.contains(&state.pool_of(name)));
     if names.is_empty() {
         return (present.nodes != next.nodes || !changed.is_empty())
-            .then(|| "this drains no node".to_owned());
+            .then(|| DRAINS_NO_NODE.to_owned());
     }
     let earlier = stopped_rollout(state).map_or_else(String::new, |(id, how)| {
         format!(", and the nodes that the {how} operation {id} has not updated")
