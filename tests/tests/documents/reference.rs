@@ -134,7 +134,8 @@ fn spec_reference_is_current() {
     ));
     // All probes have the same fields, so they are documented once.
     let mut probe = None;
-    for spec_field in SpecField::root(&schema).all() {
+    let mut described = Vec::new();
+    for spec_field in SpecField::root(&schema).all_with_entries() {
         if !spec_field.is_section() {
             continue;
         }
@@ -158,7 +159,13 @@ fn spec_reference_is_current() {
             "\n## {title}\n\n{}\n\n",
             text(&spec_field.schema, "description")
         );
-        page += &fields(&spec_field);
+        let (table, name) = (fields(&spec_field), spec_field.name());
+        if let Some((_, first)) = described.iter().find(|(known, _)| *known == table) {
+            let _ = writeln!(page, "It has the same fields as `{first}`.");
+        } else {
+            page += &table;
+            described.push((table, name));
+        }
     }
     page += "\n## Probes\n\nA component's `probes` can contain `startup`, `liveness` and `readiness`. Each has these fields:\n\n";
     let probe = probe.expect("readiness");
@@ -312,6 +319,8 @@ fn values(field: &SpecField<'_>) -> String {
     }
     let schema = &field.schema;
     match schema["type"].as_str() {
+        Some("array") if field.entry().is_some() => "list of objects".to_owned(),
+        _ if field.entry().is_some() => "map of name to object".to_owned(),
         Some("array") => format!("list: {}", value(&schema["items"])),
         Some("object") if schema["additionalProperties"] == true => "map".to_owned(),
         Some("object") => format!(
@@ -334,11 +343,13 @@ fn value(schema: &Value) -> String {
     }
     match schema["type"].as_str() {
         _ if schema["enum"].is_array() => quoted("enum"),
+        Some("integer") if schema["maximum"].is_null() => format!("{} or more", schema["minimum"]),
         Some("integer") => format!("{} to {}", schema["minimum"], schema["maximum"]),
         Some("object") => "object".to_owned(),
         Some("boolean") => "`true`, `false`".to_owned(),
         _ if schema["examples"].is_array() => format!("such as {}", quoted("examples")),
-        _ => "string".to_owned(),
+        Some("string") => "string".to_owned(),
+        _ => panic!("the reference cannot describe {schema}"),
     }
 }
 

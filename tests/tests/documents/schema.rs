@@ -11,6 +11,10 @@ const UNKNOWN_FIELD: &str = "qqqqqqqqqqqqqqqq";
 /// The prefix of the parser's list of valid fields.
 const FIELD_LIST_PREFIX: &str = "Valid fields are ";
 
+/// In a path, any entry of a map, and any item of a list.
+const ENTRY: &str = "NAME";
+const ITEM: &str = "[]";
+
 /// A field or section of the spec, with its schema.
 pub(crate) struct SpecField<'s> {
     /// Keys from the root.
@@ -56,9 +60,40 @@ impl<'s> SpecField<'s> {
         std::iter::once(self).chain(below).collect()
     }
 
+    /// Returns this field and all its descendants, including the entries of maps and lists.
+    pub(crate) fn all_with_entries(self) -> Vec<Self> {
+        let below = self.fields().into_iter().chain(self.entry());
+        let below: Vec<_> = below.flat_map(Self::all_with_entries).collect();
+        std::iter::once(self).chain(below).collect()
+    }
+
+    /// Returns the section that each entry of this map or list is. It has the fields of all its alternatives.
+    pub(crate) fn entry(&self) -> Option<Self> {
+        let (key, part) = match self.schema["type"].as_str()? {
+            "array" => (ITEM, "items"),
+            _ => (ENTRY, "additionalProperties"),
+        };
+        let mut schema = resolved(&self.schema[part], self.root);
+        let alternatives = schema["anyOf"].as_array().cloned();
+        for alternative in alternatives.into_iter().flatten() {
+            let alternative = resolved(&alternative, self.root);
+            for (name, field) in alternative["properties"].as_object()? {
+                schema["properties"][name] = field.clone();
+            }
+            schema["additionalProperties"] = alternative["additionalProperties"].clone();
+        }
+        schema["properties"].as_object()?;
+        schema["description"] = format!("One entry of `{}`.", self.name()).into();
+        Some(Self {
+            path: [self.path.as_slice(), &[key.to_owned()]].concat(),
+            schema,
+            root: self.root,
+        })
+    }
+
     /// Returns the dotted path, as error messages show it.
     pub(crate) fn name(&self) -> String {
-        self.path.join(".")
+        self.path.join(".").replace(".[]", ITEM)
     }
 
     pub(crate) fn is_section(&self) -> bool {
@@ -101,7 +136,7 @@ impl<'s> SpecField<'s> {
 fn schema_fields_match_the_parser() {
     let schema = json_schema();
     let mut seen = 0;
-    for field in SpecField::root(&schema).all() {
+    for field in SpecField::root(&schema).all_with_entries() {
         if let Some(properties) = field.schema["properties"].as_object() {
             seen += properties.len();
             let described: BTreeSet<_> = properties.keys().cloned().collect();
@@ -122,6 +157,25 @@ fn schema_fields_match_the_parser() {
         );
     }
     assert!(seen > 150, "only {seen} fields");
+}
+
+#[test]
+fn the_parser_refuses_a_map_wherever_the_schema_has_a_scalar() {
+    let schema = json_schema();
+    let mut fields = SpecField::root(&schema).all_with_entries();
+    fields.retain(|field| {
+        let kind = field.schema["type"].as_str();
+        matches!(kind, Some("string" | "integer" | "boolean"))
+    });
+    assert!(fields.len() > 150, "only {} fields", fields.len());
+    fields.retain(|field| {
+        let key = field.path.last().expect("a name");
+        let found = problems(&spec_with(&field.path, json!({"key": "value"})));
+        let mut found = found.iter();
+        !found.any(|problem| problem.code == Code::Malformed && problem.path.ends_with(key))
+    });
+    let accepted: Vec<_> = fields.iter().map(SpecField::name).collect();
+    assert_eq!(accepted, [""; 0]);
 }
 
 #[test]
@@ -287,10 +341,15 @@ fn spec_with(path: &[String], value: Value) -> Value {
     spec["spec"]["balancer"]["limits"]["connections"] = json!(100_000);
     let mut at = &mut spec;
     for key in path {
+        if key == ITEM {
+            *at = json!([null]);
+            at = &mut at[0];
+            continue;
+        }
         if !at.is_object() {
             *at = json!({});
         }
-        at = &mut at[key];
+        at = &mut at[if key == ENTRY { "example" } else { key }];
     }
     *at = value;
     spec

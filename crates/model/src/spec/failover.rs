@@ -15,8 +15,8 @@ pub struct FailoverSpec {
     /// traffic away from it, from feature level 3 on. `report` only reports it, and requires feature level 3.
     pub impaired_hosts: ImpairedHosts,
     /// What khactl does about a node that no member reaches. `withdraw` takes its Pods out of their Services and resets connections to
-    /// them, from feature level 3 on; it also keeps new Pods off a node whose pod network is down. `report` only reports it, and
-    /// requires feature level 3.
+    /// them, from feature level 3 on; it also keeps new Pods off a node whose pod network is down. `report` only reports it, which
+    /// also turns automatic fencing off, and requires feature level 3.
     pub lost_nodes: LostNodes,
     /// Whether the members elect a new leader of etcd or of the agents as soon as a majority finds the leader's host lost. The default
     /// is true. With false, they wait for their election timeouts; that requires feature level 5.

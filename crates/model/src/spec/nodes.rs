@@ -48,8 +48,7 @@ pub struct NodesSpec {
     /// level 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubelet: Option<super::NodeKubeletSpec>,
-    /// Up to 64 groups of nodes with settings of their own, by name. A pool has the optional fields `bundle`, `maxUnavailable`, `labels`,
-    /// `taints`, `kubelet.config`, `kubelet.extraArgs` and `containerd`. Requires feature level 3.
+    /// Up to 64 groups of nodes with settings of their own, by name. Requires feature level 3.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pools: BTreeMap<String, super::PoolSpec>,
     /// Powers off a node that is lost, so that its Pods can start elsewhere. Requires feature level 3.
