@@ -100,11 +100,12 @@ if $systemd; then
     systemctl enable --now "$agent.service"
   done
   systemctl enable --now khactl-shutdown.service
-  # A khavip of another program than this, perhaps a removed package's: SIGTERM hands the VIP over, and the agent starts the new one.
+  # khad replaces a khavip of another version. It cannot recognize another build of its own version, which therefore gets SIGTERM.
   if systemctl --quiet is-active khad.service; then
     for exe in /proc/[0-9]*/exe; do
       case "$(readlink "$exe" 2>/dev/null)" in
         "$PREFIX/bin/khavip (deleted)" | "/usr/bin/khavip (deleted)")
+          [ "$("$exe" --version)" = "$("$PREFIX/bin/khavip" --version)" ] || continue
           process="${exe#/proc/}"
           cmp -s "$exe" "$PREFIX/bin/khavip" || kill -TERM "${process%/exe}" || true ;;
       esac

@@ -66,11 +66,12 @@ systemctl daemon-reload
 # An upgrade does not start an agent that an administrator has stopped.
 systemctl try-restart khad.service khanode.service
 [ "$1" != 1 ] || systemctl start khactl-shutdown.service khad.service khanode.service
-# On SIGTERM, an outdated khavip hands over the VIP, and khad starts the new one.
+# khad replaces a khavip of another version. It cannot recognize another build of its own version, which therefore gets SIGTERM.
 if systemctl --quiet is-active khad.service; then
   for exe in /proc/[0-9]*/exe; do
     case "$(readlink "$exe" 2>/dev/null)" in
       "/usr/bin/khavip"*" (deleted)" | "/usr/local/bin/khavip (deleted)")
+        [ "$("$exe" --version)" = "$(/usr/bin/khavip --version)" ] || continue
         cmp -s "$exe" /usr/bin/khavip || kill -TERM "$(echo "$exe" | tr -cd 0-9)" ;;
     esac
   done

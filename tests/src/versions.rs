@@ -2,7 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use khactl_lab::{LabOptions, Role, Signal};
 use tempfile::TempDir;
@@ -115,21 +115,25 @@ impl MixedCluster {
     /// Installs a version on a host and restarts its agents, as the package does.
     #[track_caller]
     pub fn install(&self, host: &str, version: Version) {
+        self.install_from(host, version, &version.binaries());
+    }
+
+    /// The same with the binaries of this directory.
+    #[track_caller]
+    pub fn install_from(&self, host: &str, version: Version, binaries: &Path) {
         let cluster = &self.cluster;
         cluster.step(&format!("{host} gets khactl {}", version.number()));
         let is_member = cluster.host(host).layout().role == Role::ControlPlane;
         if is_member {
             cluster.stop_agent(host, Signal::TERM);
         }
-        cluster.write(
-            host,
-            INSTALLED,
-            &format!("{}\n", version.binaries().display()),
-        );
+        cluster.write(host, INSTALLED, &format!("{}\n", binaries.display()));
         if is_member {
             cluster.start_agent(host);
-            // khad has less than a second to replace khavip, or the controllers are fenced. This niceness gives it about the CPU
-            // weight of its systemd unit. Some kernels have no autogroups.
+        }
+        if is_member && version != Version::Current {
+            // A released khad has less than a second to replace khavip, or the controllers are fenced. This niceness gives it about
+            // the CPU weight of its systemd unit. Some kernels have no autogroups.
             for agent in cluster.host(host).processes_named("khad") {
                 let _ = fs::write(format!("/proc/{}/autogroup", agent.pid), "-10");
             }

@@ -86,6 +86,23 @@ pub struct Facts {
     /// The running khavip has another version than khad, and another binary has been installed since it started.
     #[serde(default)]
     pub khavip_outdated: bool,
+    /// When the VIP loop last saw the automation paused.
+    #[serde(default)]
+    pub paused_at_ms: Option<u64>,
+    /// Whether other hosts may rely on this host's fence.
+    #[serde(default)]
+    pub fence_report: FenceReport,
+}
+
+/// Whether this host's reports name its fenced leaders, which lets other hosts clear their Leases (docs/internals/fence.md, F15).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FenceReport {
+    #[default]
+    Sent,
+    /// The reports name none, but an earlier report may still be valid.
+    Withheld,
+    /// No report that names one is valid.
+    Expired,
 }
 
 /// How a recovery has prepared etcd's data.

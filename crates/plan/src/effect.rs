@@ -57,7 +57,9 @@ pub enum Effect {
         /// Its evidence says why the process is considered hung.
         permit: Permit,
     },
-    /// Stop a khavip of another version gracefully. The next plan starts the installed one.
+    /// Begin or cease to leave the fenced leaders out of this host's reports.
+    WithholdFenceReport(bool),
+    /// Lift the fence, and stop a khavip of another version gracefully. The next plan starts the installed one.
     ReplaceKhavip { grace_ms: u64, permit: Permit },
     /// Set etcd's data aside and put that of another generation in its place: restored, set aside earlier, or none.
     SwitchEtcdData {
@@ -148,7 +150,8 @@ impl Effect {
 
     /// Whether it concerns khavip, whose own loop carries it out.
     pub fn is_khavips(&self) -> bool {
-        matches!(self, Self::PushVipConfig(_)) || self.process() == Some(ComponentName::Khavip)
+        matches!(self, Self::PushVipConfig(_) | Self::WithholdFenceReport(_))
+            || self.process() == Some(ComponentName::Khavip)
     }
 }
 

@@ -146,7 +146,7 @@ fn paused_automation(cluster: &Cluster, failures: &mut Vec<String>) -> Result<()
     hung.signal(Signal::STOP);
     let held = timed(cluster, "the restart is held back", REACTION_MAX, || {
         let shown = cluster.khactl("cp1", &["automation"]).stdout;
-        serde_json::from_str::<Value>(&shown).is_ok_and(|value| holds_restart_back(&value))
+        serde_json::from_str::<Value>(&shown).is_ok_and(|value| is_held_back(&value, RESTART_HUNG))
     });
     failures.extend(held.err().map(|error| error.to_string()));
     cluster.step(&cluster.run("cp1", "khactl", &["automation"]).stdout);
@@ -171,12 +171,14 @@ fn paused_automation(cluster: &Cluster, failures: &mut Vec<String>) -> Result<()
     Ok(())
 }
 
-fn holds_restart_back(shown: &Value) -> bool {
+/// Whether the output of `khactl automation` says that the pause holds this action back.
+pub(crate) fn is_held_back(shown: &Value, action: &str) -> bool {
+    let is_within = |value| is_held_back(value, action);
     match shown {
-        Value::Array(items) => items.iter().any(holds_restart_back),
+        Value::Array(items) => items.iter().any(is_within),
         Value::Object(fields) => {
-            (shown["action"] == RESTART_HUNG && shown["reason"] == "paused")
-                || fields.values().any(holds_restart_back)
+            (shown["action"] == action && shown["reason"] == "paused")
+                || fields.values().any(is_within)
         }
         _ => false,
     }

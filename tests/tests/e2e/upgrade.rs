@@ -1,6 +1,7 @@
 //! A cluster of released binaries is upgraded host by host under a writer, and can go back until its feature level is raised.
 
 mod backups;
+mod khavip;
 mod nodes;
 
 use std::collections::BTreeMap;

@@ -132,7 +132,12 @@ impl EffectExecutor {
                 grace_ms,
                 permit,
             } => self.stop_hung(permit, name, pid, grace_ms).await,
+            Effect::WithholdFenceReport(is_withheld) => {
+                self.member.identities.withhold(is_withheld);
+                Ok(())
+            }
             Effect::ReplaceKhavip { grace_ms, permit } => {
+                self.member.identities.lift();
                 let own = &self.cluster.record.host_name;
                 let stopped = self.stop(ComponentName::Khavip, grace_ms).await;
                 stopped.map(|()| self.member.acted(permit, own, "khad replaced khavip"))

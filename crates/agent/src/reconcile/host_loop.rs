@@ -374,6 +374,11 @@ impl HostLoop {
     }
 
     async fn report_to_leader(&self, report: HostReport) {
+        let fenced = report.vip.as_ref().map(|vip| vip.fenced_components.clone());
+        let delivered = || {
+            let fenced = fenced.as_deref().unwrap_or_default();
+            self.member.identities.delivered(fenced, time::boot_ms());
+        };
         match self.member.cluster.leader_address() {
             None => {
                 if let Some(peer) = self.peer_behind_bad_link()
@@ -387,6 +392,7 @@ impl HostLoop {
                 let unready = self.member.record_report(report, now_ms);
                 // Without a leader there are no updates, and the last values apply until they expire.
                 if self.member.cluster.raft.is_leader() {
+                    delivered();
                     self.member.learn_unready(unready, now_ms);
                     self.member
                         .backup
@@ -401,6 +407,7 @@ impl HostLoop {
                 let sent_ms = time::boot_ms();
                 match self.send_report(leader, &json).await {
                     Ok(answer) => {
+                        delivered();
                         self.member.fences.learn(&answer.fences, sent_ms);
                         let unready = answer.unready.into_iter().collect();
                         self.member.learn_unready(unready, sent_ms);

@@ -369,6 +369,7 @@ impl LeaderLoop {
             | Effect::EnsureProcess(_)
             | Effect::StopProcess { .. }
             | Effect::StopHung { .. }
+            | Effect::WithholdFenceReport(_)
             | Effect::ReplaceKhavip { .. }
             | Effect::SwitchEtcdData { .. }
             | Effect::RecoverEtcdData { .. }

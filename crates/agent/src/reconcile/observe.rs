@@ -97,6 +97,8 @@ impl Observer {
         let mut facts = Facts {
             // The VIP loop checks this.
             khavip_outdated: false,
+            paused_at_ms: None,
+            fence_report: inputs.vip.fence_report,
             files: self.files(&watched),
             leaves: self.leaves(&watched.leaves, inputs.state),
             etcd_damage: self

@@ -105,6 +105,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>, paths: Paths, jitt
         release: None,
         draining_adopted: false,
         arming: Arming::default(),
+        paused_at_ms: None,
     };
     agent.tasks.spawn_until_stop("khavip loop", async move {
         vip.run().await;
@@ -133,6 +134,8 @@ struct VipLoop {
     /// Whether this khad has adopted khavip's set of draining hosts.
     draining_adopted: bool,
     arming: Arming,
+    /// When the automation was last seen paused.
+    paused_at_ms: Option<u64>,
 }
 
 impl VipLoop {
@@ -218,6 +221,8 @@ impl VipLoop {
         let processes = self.agent.processes.facts();
         let process = processes.get(&ComponentName::Khavip).cloned();
         let running = process.as_ref().filter(|process| process.running);
+        // F15: read this first, so that khavip's response shows that it has outlived the reports.
+        let fence_report = self.member.identities.report(time::boot_ms());
         let fact = if running.is_some() {
             self.client.status().await
         } else {
@@ -232,11 +237,14 @@ impl VipLoop {
         let khavip_outdated = running
             .zip(fact.as_ref())
             .is_some_and(|(process, fact)| is_outdated(process.pid, &fact.version));
+        let is_paused = self.member.paused_until_ms().is_some();
+        self.paused_at_ms = is_paused.then(time::boot_ms).or(self.paused_at_ms);
         let backends = self.member.health.backends.borrow().clone();
         let facts = Facts {
             fence_orders: super::takeover::fence_orders(&self.member, &spec, &processes),
             processes,
             khavip_outdated,
+            fence_report,
             probes: hung
                 .map(|probe| (ComponentName::Khavip, probe))
                 .into_iter()
@@ -248,7 +256,8 @@ impl VipLoop {
             avoided: backends.avoided,
             spared: backends.spared,
             crowded: backends.crowded,
-            is_paused: self.member.paused_until_ms().is_some(),
+            is_paused,
+            paused_at_ms: self.paused_at_ms,
             ..Facts::default()
         };
         let (paths, member) = (Arc::clone(&self.paths), Arc::clone(&self.member));
@@ -311,6 +320,7 @@ impl VipLoop {
         self.publish(VipView {
             keys_revision: if current { config.keys_revision } else { 0 },
             fact,
+            fence_report: self.member.identities.report(time::boot_ms()),
             health_ca: facts.health_ca.clone(),
             failures,
         });
@@ -426,6 +436,7 @@ impl VipLoop {
         self.member.views.vip.send_modify(|known| {
             changed = without_measurements(known.fact.as_ref())
                 != without_measurements(view.fact.as_ref())
+                || known.fence_report != view.fence_report
                 || known.health_ca != view.health_ca
                 || known.keys_revision != view.keys_revision
                 || known.failures != view.failures;

@@ -4,14 +4,32 @@
 //! A process without an entry is fenced, because a previous khad may have reported its identity.
 
 use khactl_model::component::ComponentName;
-use khactl_model::facts::{FencedComponent, ProcessFact};
+use khactl_model::facts::{FenceReport, FencedComponent, ProcessFact};
 use khactl_model::leader_lease::FenceOrder;
+use khactl_plan::failover::takeover::REPORT_EXPIRY_MS;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The latest observation per component, kept only in memory.
 #[derive(Debug, Default)]
-pub struct Identities(Mutex<BTreeMap<ComponentName, Observation>>);
+pub struct Identities(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    components: BTreeMap<ComponentName, Observation>,
+    stage: Stage,
+}
+
+/// The steps by which the fence is lifted for a replacement of khavip (F15).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Reported,
+    Withheld,
+    /// The leader had accepted a report without identities by this time.
+    Delivered(u64),
+    Lifted,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Observation {
@@ -44,6 +62,7 @@ impl Identities {
     /// Records that no identity of this process can be in a report (F11).
     pub fn stands_by(&self, component: ComponentName, process: &ProcessFact) {
         self.known()
+            .components
             .insert(component, Observation::standby(process));
     }
 
@@ -52,6 +71,7 @@ impl Identities {
     pub fn seen(&self, component: ComponentName, process: &ProcessFact, holder: &str) -> bool {
         let mut known = self.known();
         let seen = known
+            .components
             .entry(component)
             .or_insert_with(|| Observation::standby(process));
         if !seen.is_of(process.pid, process.start_ticks) {
@@ -62,7 +82,7 @@ impl Identities {
 
     /// Records that the Lease of the process last seen was renewed after khavip had shown this contact time (F13).
     pub fn renewed(&self, component: ComponentName, contact_ns: u64) {
-        if let Some(seen) = self.known().get_mut(&component) {
+        if let Some(seen) = self.known().components.get_mut(&component) {
             seen.renewed_after_ns = contact_ns;
         }
     }
@@ -71,10 +91,11 @@ impl Identities {
     pub fn order(&self, component: ComponentName, process: &ProcessFact) -> FenceOrder {
         let known = self.known();
         let seen = known
+            .components
             .get(&component)
             .filter(|seen| seen.is_of(process.pid, process.start_ticks));
         FenceOrder {
-            standby: seen.is_some_and(|seen| seen.holder.is_none()),
+            standby: known.stage == Stage::Lifted || seen.is_some_and(|seen| seen.holder.is_none()),
             kill_after_ms: 0,
             renewed_after_ns: seen.map_or(0, |seen| seen.renewed_after_ns),
         }
@@ -88,7 +109,7 @@ impl Identities {
     ) -> bool {
         let (mut known, mut is_new) = (self.known(), false);
         for process in armed {
-            if let Some(seen) = known.get_mut(&process.name)
+            if let Some(seen) = known.components.get_mut(&process.name)
                 && seen.is_of(process.pid, process.start_ticks)
                 && seen.holder.is_some()
                 && orders
@@ -104,15 +125,54 @@ impl Identities {
     /// Fills in the observed identity of each process.
     pub fn complete(&self, fenced: &mut [FencedComponent]) {
         let known = self.known();
+        if known.stage != Stage::Reported {
+            return;
+        }
         for process in fenced {
             let seen = known
+                .components
                 .get(&process.name)
                 .filter(|seen| seen.is_armed && seen.is_of(process.pid, process.start_ticks));
             process.identity = seen.and_then(|seen| seen.holder.clone());
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<ComponentName, Observation>> {
+    /// Leaves the identities out of the reports, or reports each one again as soon as khavip has confirmed that it is armed.
+    pub fn withhold(&self, is_withheld: bool) {
+        let mut known = self.known();
+        known.stage = if is_withheld {
+            Stage::Withheld
+        } else {
+            Stage::Reported
+        };
+        for seen in known.components.values_mut() {
+            seen.is_armed = false;
+        }
+    }
+
+    /// Records that the leader has accepted a report with these processes.
+    pub fn delivered(&self, fenced: &[FencedComponent], now_ms: u64) {
+        let mut known = self.known();
+        if known.stage == Stage::Withheld && fenced.iter().all(|it| it.identity.is_none()) {
+            known.stage = Stage::Delivered(now_ms);
+        }
+    }
+
+    pub fn report(&self, now_ms: u64) -> FenceReport {
+        match self.known().stage {
+            Stage::Reported => FenceReport::Sent,
+            Stage::Withheld => FenceReport::Withheld,
+            Stage::Delivered(at_ms) if now_ms < at_ms + REPORT_EXPIRY_MS => FenceReport::Withheld,
+            Stage::Delivered(_) | Stage::Lifted => FenceReport::Expired,
+        }
+    }
+
+    /// Exempts every process from the fence. khavip must have responded since the reports expired.
+    pub fn lift(&self) {
+        self.known().stage = Stage::Lifted;
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -132,10 +192,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn identity_is_reported_only_for_the_process_it_was_observed_with() {
-        let identities = Identities::default();
-        let process = ProcessFact {
+    fn process() -> ProcessFact {
+        ProcessFact {
             pid: 70,
             running: true,
             digest: String::new(),
@@ -145,7 +203,45 @@ mod tests {
             last_exit: None,
             quick_exits: 0,
             unexpected_exits: khactl_model::facts::UnexpectedExits::default(),
+        }
+    }
+
+    #[test]
+    fn a_leader_is_exempt_only_between_its_reports() {
+        let (identities, process) = (Identities::default(), process());
+        let orders = || BTreeMap::from([(NAME, identities.order(NAME, &process))]);
+        let report = || {
+            let mut reported = [fenced(70, 9)];
+            identities.complete(&mut reported);
+            reported
         };
+        identities.seen(NAME, &process, "cp1_a");
+        identities.confirm(&orders(), &[fenced(70, 9)]);
+        let earlier = report();
+        identities.withhold(true);
+        identities.delivered(&earlier, 1_000);
+        assert_eq!(identities.report(u64::MAX), FenceReport::Withheld);
+        identities.confirm(&orders(), &[fenced(70, 9)]);
+        identities.delivered(&report(), 2_000);
+        identities.delivered(&report(), 3_000);
+        let expiry_ms = 2_000 + REPORT_EXPIRY_MS;
+        assert_eq!(identities.report(expiry_ms - 1), FenceReport::Withheld);
+        assert_eq!(identities.report(expiry_ms), FenceReport::Expired);
+        assert!(!orders()[&NAME].standby, "khavip may have died meanwhile");
+
+        identities.lift();
+        let lifted = orders();
+        assert!(lifted[&NAME].standby);
+        identities.withhold(false);
+        identities.confirm(&lifted, &[fenced(70, 9)]);
+        assert_eq!(report()[0].identity, None, "khavip has not armed it yet");
+        identities.confirm(&orders(), &[fenced(70, 9)]);
+        assert_eq!(report(), earlier);
+    }
+
+    #[test]
+    fn identity_is_reported_only_for_the_process_it_was_observed_with() {
+        let (identities, process) = (Identities::default(), process());
         let orders = || BTreeMap::from([(NAME, identities.order(NAME, &process))]);
         assert!(!orders()[&NAME].standby, "an adopted process may lead");
         identities.stands_by(NAME, &process);

@@ -203,7 +203,9 @@ pub(crate) fn is_premature(report: &HostReport, running_ms: u64) -> bool {
     let mut adopted = report
         .components
         .iter()
-        .filter(|found| found.ran_ms > running_ms);
+        .filter(|found| found.ran_ms > running_ms)
+        // A khavip that has answered is not ready while it waits for its replacement.
+        .filter(|found| found.name != ComponentName::Khavip || report.vip.is_none());
     running_ms < FIRST_PROBE_MS
         && adopted.any(|found| {
             found.state != ComponentState::Ready

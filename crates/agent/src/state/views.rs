@@ -2,7 +2,7 @@
 
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{Defragmented, EtcdHealth};
-use khactl_model::facts::{EtcdMemberFact, HealthCaFact, HostReport, VipFact};
+use khactl_model::facts::{EtcdMemberFact, FenceReport, HealthCaFact, HostReport, VipFact};
 use khactl_model::status::Problem;
 use khactl_plan::HostPlan;
 use khactl_plan::cluster::agreement::Comparison;
@@ -82,6 +82,8 @@ pub struct LeaderView {
 pub struct VipView {
     /// khavip's own status; `None`: it does not answer.
     pub fact: Option<VipFact>,
+    /// Whether other hosts may rely on this host's fence.
+    pub fence_report: FenceReport,
     /// The CAs for verifying backends, if the spec names a CA file.
     pub health_ca: Option<HealthCaFact>,
     /// The key revision that khavip uses; 0 until it has accepted the current configuration.

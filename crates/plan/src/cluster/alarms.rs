@@ -1,7 +1,7 @@
 //! Evaluates the etcd members' status on the leader: the quota, the alarms, and which member is corrupt.
 
 use khactl_errors::codes;
-use khactl_model::automation::Action;
+use khactl_model::automation::{Action, Switch};
 use khactl_model::command::OperationKind;
 use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
 use khactl_model::state::{EtcdStage, Host, Part, SET_ASIDE};
@@ -87,7 +87,9 @@ pub(crate) fn disarm(cx: &ClusterCx<'_>) -> Step {
     let running = voters.iter().filter(|host| cx.etcd_runs(host)).count();
     let evicted = has_evicted_member(cx);
     let agree = by_hash(cx).is_some_and(|(same, _)| same.len() == members.len() && same.len() > 1);
-    let unnamed = cx.spec.repair.automatic && !members.iter().any(is_named);
+    // At level 0, repairs are unavailable, but no operator has turned them off.
+    let is_automatic = cx.state.feature_level == 0 || cx.is_on(Switch::Repair);
+    let unnamed = is_automatic && !members.iter().any(is_named);
     let is_below_quota =
         |(_, health): &Member<'_>| health.db_bytes < health.quota_bytes / 100 * DISARM_PERCENT;
     // During a turn a member may still run with the earlier quota.

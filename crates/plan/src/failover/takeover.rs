@@ -17,7 +17,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use history::LeaseHistory;
-pub use lost::{Armed, Fenced, LostCx, PeerSilence, SILENCE_MS, evaluate_lost_host};
+pub use lost::{
+    Armed, Fenced, LostCx, PeerSilence, REPORT_EXPIRY_MS, SILENCE_MS, evaluate_lost_host,
+};
 pub use own::{OwnExit, evaluate_own_exit};
 pub use stale_leader::StaleLeaderCheck;
 

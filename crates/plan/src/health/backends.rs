@@ -250,7 +250,7 @@ fn check_ms(host: &Observation) -> u64 {
 }
 
 /// By how much its host's fault delays the requests to an API server. `None` unless that server works and is only slow.
-fn added_delay_ms(health: &Health, host_id: u64) -> Option<u64> {
+pub(super) fn added_delay_ms(health: &Health, host_id: u64) -> Option<u64> {
     let has_bad_link = (health.links.keys()).any(|(a, b)| [*a, *b].contains(&host_id));
     let found = health
         .observation(host_id)

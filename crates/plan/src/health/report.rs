@@ -110,7 +110,7 @@ impl Report<'_> {
         let is_avoided =
             self.health.impaired.contains(&host_id) || self.health.slow.contains(&host_id);
         let done = if is_avoided && self.health.acts && matches!(mark.fault, Cause::ApiServer(_)) {
-            "khactl sends new API connections to the other hosts, and moves no role for this fault"
+            "khactl sends new API connections to the other hosts unless they are too busy, and moves no role for this fault"
                 .to_owned()
         } else if self.health.impaired.contains(&host_id) {
             self.done(|| self.roles_of(host))
@@ -274,9 +274,15 @@ impl Report<'_> {
             .into_iter()
             .partition(|(_, name)| *name == host.name);
         if kept.is_empty() {
+            let may_be_needed = super::backends::added_delay_ms(self.health, host.id).is_some();
             format!(
-                "khactl keeps roles and traffic away from it: {}",
-                self.placement(&moved)
+                "khactl keeps roles and traffic away from it: {}{}",
+                self.placement(&moved),
+                if may_be_needed {
+                    "; it still gets clients while the other hosts are too busy"
+                } else {
+                    ""
+                }
             )
         } else {
             let kept: Vec<&str> = kept.into_iter().map(|(role, _)| role).collect();

@@ -11,6 +11,7 @@ mod silence;
 use khactl_errors::codes;
 use khactl_model::automation::Action;
 use khactl_model::component::ComponentName;
+use khactl_model::facts::FenceReport;
 use khactl_model::status::Problem;
 
 use crate::digest::vip_config_digest;
@@ -31,6 +32,8 @@ pub(crate) const HTTP2_CHECKS: [(&str, &str); 2] = [
 
 /// How long an outdated khavip gets to hand the VIP over and drain its connections.
 const REPLACE_GRACE_MS: u64 = 15_000;
+/// How long a whole replacement may take.
+const REPLACE_TURN_MS: u64 = REPLACE_GRACE_MS + 10_000;
 
 /// The part of `plan_host` that khavip's dedicated loop executes.
 pub fn plan_khavip(cx: &Cx<'_>) -> Plan {
@@ -57,32 +60,49 @@ impl Component for Khavip {
             return plan;
         };
         // The replacement needs a quorum, because the next khavip takes part in the lease only once its epoch is confirmed.
-        if cx.facts.khavip_outdated && cx.facts.confirmed {
+        let permit = (cx.facts.khavip_outdated && cx.facts.confirmed).then(|| {
             let evidence = format!("it has version {}, which is not khad's", vip.version);
-            if let Some(permit) = cx
-                .gate
+            cx.gate
                 .permit(Action::ReplaceKhavip, self.name(), &evidence)
-            {
-                plan.status =
-                    Status::starting(format!("version {} is being replaced", vip.version));
+        });
+        let permit = permit.flatten().filter(|_| has_turn(cx));
+        let report = cx.facts.fence_report;
+        plan.status = if permit.is_some() || report != FenceReport::Sent {
+            Status::starting("it is being replaced by the installed version")
+        } else if vip.fed.is_empty() {
+            Status::starting("it has not received its configuration yet")
+        } else {
+            Status::Ready
+        };
+        // F15: this host is silent until the next khavip runs, so no other host may rely on its fence by then.
+        match (permit, report) {
+            (Some(_), FenceReport::Sent) => plan.effects.push(Effect::WithholdFenceReport(true)),
+            (Some(permit), FenceReport::Expired) if vip.stopped_components.is_empty() => {
                 plan.effects.push(Effect::ReplaceKhavip {
                     grace_ms: REPLACE_GRACE_MS,
                     permit,
                 });
                 return plan;
             }
+            // A new khavip arms every process of its first configuration (F7), so the fence stays lifted until it has that.
+            (None, FenceReport::Withheld | FenceReport::Expired) if !vip.fed.is_empty() => {
+                plan.effects.push(Effect::WithholdFenceReport(false));
+            }
+            _ => {}
         }
         let config = vip_config(cx);
-        plan.status = if vip.fed.is_empty() {
-            Status::starting("it has not received its configuration yet")
-        } else {
-            Status::Ready
-        };
         if vip.fed != vip_config_digest(&config) {
             plan.effects.push(Effect::PushVipConfig(Box::new(config)));
         }
         plan
     }
+}
+
+/// Every host may have been upgraded during a pause. They take turns after it, so that the VIP's lease keeps its quorum.
+fn has_turn(cx: &Cx<'_>) -> bool {
+    let earlier = cx.state.hosts.values().filter(|host| host.id < cx.host.id);
+    let wait_ms = earlier.count() as u64 * REPLACE_TURN_MS;
+    (cx.facts.paused_at_ms).is_none_or(|at_ms| cx.now_ms >= at_ms + wait_ms)
 }
 
 /// Reports a `balancer.health.caFile` that cannot be used.

@@ -7,8 +7,9 @@ use khactl_model::command::{
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{Defragmented, EtcdHealth};
 use khactl_model::facts::{
-    CertificateFact, ComponentReport, EtcdMemberFact, ExitFact, Facts, FileFact, HostReport,
-    ProbeFact, ProcessFact, RecoveryFact, STABLE_MS, UnexpectedExits, VipFact, VipPeerFact,
+    CertificateFact, ComponentReport, EtcdMemberFact, ExitFact, Facts, FenceReport, FileFact,
+    HostReport, ProbeFact, ProcessFact, RecoveryFact, STABLE_MS, UnexpectedExits, VipFact,
+    VipPeerFact,
 };
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
 use khactl_model::state::EtcdStage;
@@ -799,6 +800,8 @@ impl FakeCluster {
                     self.etcd = vec![self.member(name, false)];
                 }
             }
+            Effect::WithholdFenceReport(true) => facts.fence_report = FenceReport::Withheld,
+            Effect::WithholdFenceReport(false) => facts.fence_report = FenceReport::Sent,
             Effect::StopProcess { .. } | Effect::ReplaceKhavip { .. } => {
                 if let Some(process) = facts.processes.get_mut(&effect.process().unwrap()) {
                     process.running = false;

@@ -112,24 +112,55 @@ fn a_restarted_khavip_waits_for_its_configuration() {
 }
 
 #[test]
-fn an_outdated_khavip_is_replaced_once_there_is_a_quorum() {
+fn after_a_pause_the_hosts_replace_khavip_in_turn() {
     let mut cluster = three();
-    let stops = |cluster: &FakeCluster| {
-        let effects = plan_khavip(&cluster.cx("cp1")).effects;
-        effects
-            .iter()
-            .any(|effect| matches!(effect, Effect::ReplaceKhavip { .. }))
+    let now_ms = cluster.cx("cp1").now_ms;
+    for facts in cluster.facts.values_mut() {
+        (facts.khavip_outdated, facts.paused_at_ms) = (true, Some(now_ms));
+    }
+    let begin = |after_ms| {
+        ["cp1", "cp2", "cp3"].map(|host| {
+            let mut cx = cluster.cx(host);
+            cx.now_ms += after_ms;
+            let effects = plan_khavip(&cx).effects;
+            effects.contains(&Effect::WithholdFenceReport(true))
+        })
     };
-    assert!(!stops(&cluster));
+    assert_eq!(begin(24_999), [true, false, false]);
+    assert_eq!(begin(25_000), [true, true, false]);
+    assert_eq!(begin(50_000), [true; 3]);
+}
+
+#[test]
+fn an_outdated_khavip_is_replaced_with_a_quorum_once_no_host_relies_on_its_fence() {
+    use khactl_model::facts::FenceReport::{Expired, Sent, Withheld};
+    let mut cluster = three();
+    let step = |cluster: &mut FakeCluster, report| {
+        cluster.facts.get_mut("cp1").unwrap().fence_report = report;
+        let plan = plan_khavip(&cluster.cx("cp1"));
+        let step = match plan.effects.first() {
+            Some(Effect::WithholdFenceReport(true)) => "withhold",
+            Some(Effect::WithholdFenceReport(false)) => "report",
+            Some(Effect::ReplaceKhavip { .. }) => "replace",
+            _ => "none",
+        };
+        // An upgrade continues with the next host as soon as this one is ready.
+        let is_ready = plan.status == Status::Ready;
+        assert_eq!(is_ready, report == Sent && step == "none", "{plan:?}");
+        step
+    };
+    let steps = |cluster: &mut FakeCluster| [Sent, Withheld, Expired].map(|it| step(cluster, it));
+    let unwanted = ["none", "report", "report"];
+    assert_eq!(steps(&mut cluster), unwanted);
     cluster.facts.get_mut("cp1").unwrap().khavip_outdated = true;
-    assert!(stops(&cluster));
+    assert_eq!(steps(&mut cluster), ["withhold", "none", "replace"]);
     cluster.is_paused = true;
-    assert!(!stops(&cluster));
-    assert_eq!(
-        plan_khavip(&cluster.cx("cp1")).status,
-        khactl_plan::Status::Ready
-    );
+    assert_eq!(steps(&mut cluster), unwanted);
     cluster.is_paused = false;
-    cluster.facts.get_mut("cp1").unwrap().confirmed = false;
-    assert!(!stops(&cluster));
+    let facts = cluster.facts.get_mut("cp1").unwrap();
+    facts.confirmed = false;
+    assert_eq!(steps(&mut cluster), unwanted);
+    let facts = cluster.facts.get_mut("cp1").unwrap();
+    facts.vip.as_mut().unwrap().fed.clear();
+    assert_eq!(step(&mut cluster, Expired), "none", "the next khavip");
 }

@@ -18,6 +18,8 @@ use super::{LeaseHistory, Refusal, Verdict, ambiguous_name, forbidden};
 pub const SILENCE_MS: u64 = 1_000 + 20 + 300;
 /// Hosts report once a second. A report from longer than this before the silence may be outdated.
 const REPORT_AGE_MS_MAX: u64 = 3_000;
+/// So long after a host's last report of a process, every silence for which that report counts has made khavip stop the process.
+pub const REPORT_EXPIRY_MS: u64 = REPORT_AGE_MS_MAX + REPORT_AGE_MS_MAX / 50 + SILENCE_MS;
 /// The longest time for which the Lease must be seen unchanged. A live leader renews within `retryPeriod` plus the API's latency. This
 /// is an additional check, not the proof.
 const UNCHANGED_MS_MAX: u32 = 600;
