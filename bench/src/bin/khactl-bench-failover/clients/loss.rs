@@ -36,6 +36,15 @@ pub(super) enum Roles {
     Etcd,
 }
 
+/// The clients of one trial. Together they would saturate two cores, and measure the wait for the CPU.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Clients {
+    /// The waiting writers, and the programs that hold a Lease.
+    Writers,
+    /// A watch, Services, a webhook and an aggregated API.
+    Applications,
+}
+
 /// keepalived gets a third of the rounds, because the timeouts that it waits for hardly vary.
 pub(super) fn measure(roles: Roles, rounds: usize) -> anyhow::Result<Figures> {
     let (mut figures, mut random) = (Figures::default(), Random::seeded());
@@ -55,10 +64,23 @@ pub(super) fn measure(roles: Roles, rounds: usize) -> anyhow::Result<Figures> {
         let peer =
             (number % 3 == 0).then_some(("keepalived + haproxy", Contender::KeepalivedHaproxy));
         for side in [("khactl", Contender::KhactlLan)].into_iter().chain(peer) {
-            cluster.step(&format!("{}: round {}", side.0, number + 1));
-            let lost = assign(&cluster, roles, &keepalived);
-            round(&cluster, side, lost, &mut figures, &mut random);
-            keepalived.undo(Fault::HostLost, lost)?;
+            let applications = (roles == Roles::All).then_some(Clients::Applications);
+            for clients in [Clients::Writers].into_iter().chain(applications) {
+                cluster.step(&format!("{}: round {}, {clients:?}", side.0, number + 1));
+                let lost = assign(&cluster, roles, &keepalived);
+                let trial = Trial {
+                    cluster: &cluster,
+                    side,
+                    lost,
+                    // The loss meets the periodic checks at any phase.
+                    delay: random.below(Duration::from_secs(1)) + Duration::from_millis(300),
+                };
+                match clients {
+                    Clients::Writers => trial.writers(&mut figures),
+                    Clients::Applications => trial.applications(&mut figures),
+                }
+                keepalived.undo(Fault::HostLost, lost)?;
+            }
         }
     }
     Ok(figures)
@@ -151,106 +173,115 @@ fn assign(cluster: &Cluster, roles: Roles, keepalived: &Keepalived<'_>) -> &'sta
     lost
 }
 
-fn round(
-    cluster: &Cluster,
-    (name, contender): (&'static str, Contender),
-    lost: &str,
-    figures: &mut Figures,
-    random: &mut Random,
-) {
-    let server = contender.target();
-    let places = [
-        ("Leases lost outside the cluster", Place::Outside(server)),
-        ("Leases lost in a Pod", Place::Pod(SURVIVOR)),
-        ("Leases lost in a host's network", Place::Host(SURVIVOR)),
-    ]
-    .repeat(3);
-    let programs =
-        cluster.start_lease_holders(&places.iter().map(|(_, place)| *place).collect::<Vec<_>>());
-    let writers: Vec<_> = (0..WRITERS)
-        .map(|number| {
-            thread::sleep(Duration::from_millis(8));
-            Traffic::writes(cluster, &format!("waiting-{number}"), server, Pace::WAITING)
-        })
-        .collect();
-    let others = [
-        (
-            "No write is acknowledged for",
-            Traffic::writes(cluster, "impatient", server, Pace::INDEPENDENT),
-        ),
-        (
-            "A kubectl watch is silent for",
-            Traffic::watch(cluster, server),
-        ),
-        (
-            "A webhook fails for",
-            Traffic::calls(cluster, Extension::Webhook, server),
-        ),
-        (
-            "An aggregated API fails for",
-            Traffic::calls(cluster, Extension::AggregatedApi, server),
-        ),
-    ];
-    let await_flow = |from_us| {
-        let mut all = writers
-            .iter()
-            .chain(others.iter().map(|(_, traffic)| traffic));
-        let mut waiting = all.next();
-        until("the traffic flows", SOON, || {
-            while waiting.is_some_and(|traffic| traffic.flows_after(from_us)) {
-                waiting = all.next();
-            }
-            waiting.is_none().then_some(())
+/// One loss of a host.
+struct Trial<'a> {
+    cluster: &'a Cluster,
+    side: (&'static str, Contender),
+    lost: &'a str,
+    delay: Duration,
+}
+
+impl Trial<'_> {
+    fn writers(&self, figures: &mut Figures) {
+        let (cluster, name, server) = (self.cluster, self.side.0, self.side.1.target());
+        let places = [
+            ("Leases lost outside the cluster", Place::Outside(server)),
+            ("Leases lost in a Pod", Place::Pod(SURVIVOR)),
+            ("Leases lost in a host's network", Place::Host(SURVIVOR)),
+        ]
+        .repeat(3);
+        let programs = cluster
+            .start_lease_holders(&places.iter().map(|(_, place)| *place).collect::<Vec<_>>());
+        let writers: Vec<_> = (0..WRITERS)
+            .map(|number| {
+                thread::sleep(Duration::from_millis(8));
+                Traffic::writes(cluster, &format!("waiting-{number}"), server, Pace::WAITING)
+            })
+            .collect();
+        let cut_us = self.lose_host(&writers, || {
+            let cut_us = now_us();
+            cluster.host(self.lost).kill().expect("a power cut");
+            cut_us
         });
-    };
-    await_flow(0);
-    let signal_agents = |signal| {
-        for host in MEMBERS
-            .into_iter()
-            .filter(|host| *host != lost && !contender.is_khactl())
-        {
-            cluster.host(host).signal_each(&["khad", "khanode"], signal);
+        let gaps = writers.iter().map(|it| it.longest_gap_ms(cut_us));
+        let gaps = Series::new(gaps.collect()).expect("writers");
+        figures.add("The median waiting writer stalls for", name, gaps.median);
+        figures.add("The slowest waiting writer stalls for", name, gaps.worst);
+        for ((measurement, _), mut program) in places.into_iter().zip(programs) {
+            figures.count(measurement, name, program.has_exited());
         }
-    };
-    signal_agents(Signal::STOP);
-    // The loss meets the periodic checks at any phase.
-    thread::sleep(random.below(Duration::from_secs(1)) + Duration::from_millis(300));
-
-    let (outage, withdrawn_us) = thread::scope(|scope| {
-        let withdrawn = scope.spawn(|| await_listed(cluster, lost, false));
-        (
-            cluster.outage_after_power_loss(SURVIVOR, lost),
-            withdrawn.join().expect("measured"),
-        )
-    });
-    let end_us = outage.cut_us + micros(OFF);
-    thread::sleep(Duration::from_micros(end_us.saturating_sub(now_us())));
-    await_flow(end_us);
-    signal_agents(Signal::CONT);
-
-    let gaps = Series::new(
-        writers
-            .iter()
-            .map(|it| it.longest_gap_ms(outage.cut_us))
-            .collect(),
-    )
-    .expect("writers");
-    figures.add("The median waiting writer stalls for", name, gaps.median);
-    figures.add("The slowest waiting writer stalls for", name, gaps.worst);
-    for (measurement, traffic) in &others {
-        figures.add(measurement, name, traffic.longest_gap_ms(outage.cut_us));
     }
-    figures.add(
-        "A Service fails for a Pod for",
-        name,
-        outage.service.as_secs_f64() * 1e3,
-    );
-    figures.add(
-        "The kubernetes Service drops the host after",
-        name,
-        ms_between(outage.cut_us, withdrawn_us),
-    );
-    for ((measurement, _), mut program) in places.into_iter().zip(programs) {
-        figures.count(measurement, name, program.has_exited());
+
+    fn applications(&self, figures: &mut Figures) {
+        let (cluster, name, server) = (self.cluster, self.side.0, self.side.1.target());
+        let (measurements, traffic): (Vec<_>, Vec<_>) = [
+            (
+                "No write is acknowledged for",
+                Traffic::writes(cluster, "impatient", server, Pace::INDEPENDENT),
+            ),
+            (
+                "A kubectl watch is silent for",
+                Traffic::watch(cluster, server),
+            ),
+            (
+                "A webhook fails for",
+                Traffic::calls(cluster, Extension::Webhook, server),
+            ),
+            (
+                "An aggregated API fails for",
+                Traffic::calls(cluster, Extension::AggregatedApi, server),
+            ),
+        ]
+        .into_iter()
+        .unzip();
+        let (mut service, mut withdrawn_us) = (Duration::ZERO, 0);
+        let cut_us = self.lose_host(&traffic, || {
+            thread::scope(|scope| {
+                let withdrawn = scope.spawn(|| await_listed(cluster, self.lost, false));
+                let outage = cluster.outage_after_power_loss(SURVIVOR, self.lost);
+                (service, withdrawn_us) = (outage.service, withdrawn.join().expect("measured"));
+                outage.cut_us
+            })
+        });
+        for (measurement, traffic) in measurements.into_iter().zip(&traffic) {
+            figures.add(measurement, name, traffic.longest_gap_ms(cut_us));
+        }
+        figures.add(
+            "A Service fails for a Pod for",
+            name,
+            service.as_secs_f64() * 1e3,
+        );
+        figures.add(
+            "The kubernetes Service drops the host after",
+            name,
+            ms_between(cut_us, withdrawn_us),
+        );
+    }
+
+    /// Waits for the traffic to flow before `cut`, and again a minute after the time that `cut` returns.
+    fn lose_host(&self, traffic: &[Traffic], cut: impl FnOnce() -> u64) -> u64 {
+        let await_flow = |from_us| {
+            until("the traffic flows", SOON, || {
+                let flows = traffic.iter().all(|it| it.flows_after(from_us));
+                flows.then_some(())
+            });
+        };
+        let signal_agents = |signal| {
+            let survivors = MEMBERS.into_iter().filter(|host| *host != self.lost);
+            for host in survivors.filter(|_| !self.side.1.is_khactl()) {
+                self.cluster
+                    .host(host)
+                    .signal_each(&["khad", "khanode"], signal);
+            }
+        };
+        await_flow(0);
+        signal_agents(Signal::STOP);
+        thread::sleep(self.delay);
+        let cut_us = cut();
+        let end_us = cut_us + micros(OFF);
+        thread::sleep(Duration::from_micros(end_us.saturating_sub(now_us())));
+        await_flow(end_us);
+        signal_agents(Signal::CONT);
+        cut_us
     }
 }
