@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build setup-test rocksdb kube node-binaries build cargo-config lab-build lab test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint audit verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 release release-test test-arm64 docs machine-test machine-test-node vagrant-test
+.PHONY: help setup setup-build setup-test rocksdb kube node-binaries build cargo-config lab-build lab test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint audit verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 release release-test test-arm64 docs machine-test machine-test-node machine-test-recipe vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -223,13 +223,17 @@ sim: setup ## simulate the lease with five million seeds, and the life cycle wit
 	@$(ENV); KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-5000000} cargo nextest run --locked --profile soak -p khactl-lease --no-capture -E 'test(/^simulation::no_seed/)'
 	@$(ENV); KHACTL_LIFECYCLE_SEEDS=$${KHACTL_LIFECYCLE_SEEDS:-100000} cargo test --locked --release -p khactl-plan --test plan -- --nocapture lifecycle::
 
-machine-test: rocksdb machine-test-node ## tests that need a Debian kernel in QEMU: machine-test-node, VLANs, bonds, the cgroup CPU controller
+machine-test: rocksdb machine-test-node machine-test-recipe ## tests that need a Debian kernel in QEMU: the next two, VLANs, bonds, the cgroup CPU controller
 	@scripts/setup vagrant
 	@scripts/machine test
 
 machine-test-node: $(if $(KHACTL_PROGRAMS),,build) kube ## join a QEMU machine with systemd and containerd 2 from the .deb; check its memory, metrics, reboot and reset (as root)
 	@scripts/setup machine
 	@scripts/machine-node
+
+machine-test-recipe: $(if $(KHACTL_PROGRAMS),,build) kube ## run the README's commands for real hosts on such a machine; check a reboot, its CPU shares and reset (as root)
+	@scripts/setup machine
+	@scripts/machine-recipe
 
 vagrant-test: $(if $(KHACTL_PROGRAMS),,package) kube ## start three hosts with Vagrant (libvirt, or Docker without KVM), halt the VIP's holder and replace a host (as root)
 	@scripts/setup vagrant
