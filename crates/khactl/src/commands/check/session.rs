@@ -74,6 +74,9 @@ async fn read_spec(agent: Agent) -> Result<Option<ClusterSpec>, Failure> {
     Ok(active.and_then(|revision| ClusterSpec::read_fields(&revision.yaml).ok()))
 }
 
+/// How long to try to reach the API at first. On a busy host, one attempt to connect can time out.
+const FIRST_ANSWER_MAX: Duration = Duration::from_secs(15);
+
 pub(super) struct Session {
     pub(super) cluster: Cluster,
     pub(super) api: Api,
@@ -88,7 +91,13 @@ impl Session {
         let api = Api::from_kubeconfig(&cluster.kubeconfig).await?;
         let labels = json!({LABEL: "true", "pod-security.kubernetes.io/enforce": "restricted"});
         let namespace = json!({"metadata": {"generateName": PREFIX, "labels": labels}});
-        let namespace = check::create(&api, NAMESPACES, &namespace).await?;
+        let attempt = || async {
+            match check::create(&api, NAMESPACES, &namespace).await {
+                Err(error @ ApiError::Unreachable(_)) => Err(error),
+                answer => Ok(answer),
+            }
+        };
+        let namespace = retry(args.timeout.min(FIRST_ANSWER_MAX), attempt).await??;
         Ok(Self {
             cluster,
             api,
