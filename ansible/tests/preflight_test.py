@@ -36,6 +36,12 @@ class Preflight(unittest.TestCase):
         self.assertEqual(found["blocking"], [])
         self.assertIn("pending bundle: it is | missing (KHA1106); this run provides it", found["shown"])
 
+    def test_a_refused_warning_blocks_unless_it_is_expected(self):
+        result = {"stdout": json.dumps({"findings": FOUND[:2]})}
+        blocks = "BLOCKS  clock: not in step (KHA1); try: start chrony"
+        self.assertEqual(_preflight.preflight_judged(result, [], ["KHA1"])["blocking"], [blocks])
+        self.assertEqual(_preflight.preflight_judged(result, ["KHA1"], ["KHA1"])["blocking"], [])
+
     def test_an_agent_that_does_not_answer_blocks(self):
         self.assertEqual(judged("", stderr="no such program\n")["blocking"], ["no such program"])
         refusal = {"code": "KHA3000", "doing": "check this host", "wrong": "khad does not run", "advice": "start it"}

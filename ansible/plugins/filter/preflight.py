@@ -21,6 +21,11 @@ options:
     type: list
     elements: str
     required: true
+  refused:
+    description: Codes of warnings that block this rollout, unless they are expected.
+    type: list
+    elements: str
+    default: []
 """
 
 EXAMPLES = r"""
@@ -61,7 +66,7 @@ def _refusal(result):
         return lines
 
 
-def preflight_judged(result, expected):
+def preflight_judged(result, expected, refused=()):
     """Every finding as a line, what is wrong first."""
     try:
         findings = json.loads(result.get("stdout") or "")["findings"]
@@ -72,6 +77,8 @@ def preflight_judged(result, expected):
         level = finding["level"]
         if level == "blocking" and finding.get("code") in expected:
             level = "expected"
+        elif level == "warning" and finding.get("code") in set(refused) - set(expected):
+            level = "blocking"
         lines[level].append(_line(level, finding))
     return {"shown": [line for level in ORDER for line in lines[level]], "blocking": lines["blocking"]}
 

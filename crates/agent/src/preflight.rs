@@ -11,7 +11,7 @@ pub(crate) mod flags;
 mod gate;
 pub(crate) mod health_check;
 mod host;
-mod node;
+pub(crate) mod node;
 mod options;
 mod paths;
 pub(crate) mod ranges;
@@ -183,7 +183,8 @@ async fn of_network_and_node(
 ) -> Vec<Finding> {
     let mut found = Box::pin(node::findings(agent, spec, witness)).await;
     if !witness {
-        found.extend(ranges::findings(spec, arrival));
+        let is_unanswered = found.iter().any(|one| one.check == node::UNANSWERED);
+        found.extend(ranges::findings(spec, arrival, is_unanswered));
     }
     if arrival == Arrival::Resumes {
         for one in found
@@ -199,16 +200,23 @@ async fn of_network_and_node(
 /// Runs the quick checks that need no spec, before a join contacts the cluster.
 ///
 /// # Errors
-/// There are blocking findings. The error lists all of them.
+/// A finding keeps this host from contacting the cluster. The error then lists all blocking findings. Otherwise
+/// [`admit_joining_host`] finds them again, and reports them together with those that need the spec.
 pub(crate) async fn refuse_without_spec(agent: &Agent, context: &str) -> Result<(), AgentError> {
-    own_address(agent, context)?;
     // In external mode, an existing control plane legitimately uses the other ports.
     let (mut findings, conflict) = tokio::join!(
         check(agent, None, "", Ports::AgentOnly, false),
         address_conflict::finding(agent.config.advertise_address),
     );
     findings.extend(conflict);
-    refuse(findings, context)
+    let prevents_contact = |one: &Finding| {
+        one.level() == Level::Blocking && matches!(one.check.as_str(), "address" | "ports" | "disk")
+    };
+    if findings.iter().any(prevents_contact) {
+        refuse(findings, context)
+    } else {
+        Ok(())
+    }
 }
 
 /// Runs the quick checks on a cluster's first host, and returns the warnings to show.
@@ -222,7 +230,6 @@ pub(crate) async fn admit_first_host(
     arrival: Arrival,
     context: &str,
 ) -> Result<Vec<String>, AgentError> {
-    own_address(agent, context)?;
     let (mut findings, vip, conflict) = tokio::join!(
         check(agent, Some(spec), file, Ports::All, false),
         vip::findings(agent, Some(spec), false),
@@ -231,7 +238,7 @@ pub(crate) async fn admit_first_host(
     findings.extend(vip);
     findings.extend(conflict);
     findings.extend(of_network_and_node(agent, spec, false, arrival).await);
-    admit(findings, context)
+    admit(findings, spec, context)
 }
 
 /// The same for a joining host, whose agent already listens on its port. A missing bundle does not block if it can be fetched:
@@ -249,14 +256,18 @@ pub(crate) async fn admit_joining_host(
     let mut findings = check(agent, Some(spec), file, Ports::ExceptAgent, witness).await;
     bundle::allow_fetchable(&mut findings, spec, &dry_run.bundle_arch).await;
     findings.extend(of_network_and_node(agent, spec, witness, Arrival::Joins).await);
-    admit(findings, context)
+    admit(findings, spec, context)
 }
 
-/// Returns the warnings about what would keep other hosts or this host's Pods from working.
-fn admit(findings: Vec<Finding>, context: &str) -> Result<Vec<String>, AgentError> {
-    let affects_others = |one: &&Finding| {
-        let is_of_pods = one.check == ranges::CHECK || one.check.starts_with("node");
-        one.code == codes::FIREWALLD_CLOSED || (is_of_pods && one.level() == Level::Warning)
+/// Returns the warnings about this host. `init` shows those about the spec and its version itself.
+fn admit(
+    findings: Vec<Finding>,
+    spec: &ValidSpec,
+    context: &str,
+) -> Result<Vec<String>, AgentError> {
+    let of_version = bundle::support(spec);
+    let is_shown = |one: &&Finding| {
+        one.level() == Level::Warning && one.check != "spec" && !of_version.contains(one)
     };
     let describe = |one: &Finding| {
         format!(
@@ -264,11 +275,7 @@ fn admit(findings: Vec<Finding>, context: &str) -> Result<Vec<String>, AgentErro
             one.check, one.finding, one.code, one.cure
         )
     };
-    let warnings = findings
-        .iter()
-        .filter(affects_others)
-        .map(describe)
-        .collect();
+    let warnings = findings.iter().filter(is_shown).map(describe).collect();
     refuse(findings, context).map(|()| warnings)
 }
 

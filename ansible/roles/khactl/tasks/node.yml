@@ -98,3 +98,10 @@
         that: khactl_join.rc | default(1) == 0
         fail_msg: "{{ khactl_join.stdout_lines | default([]) + khactl_join.stderr_lines | default([khactl_join.msg | default('')], true) }}"
         quiet: true
+
+    - name: Show the warnings of the join
+      ansible.builtin.debug:
+        msg: "{{ khactl_join_warnings }}"
+      vars:
+        khactl_join_warnings: "{{ (khactl_join.stdout_lines + khactl_join.stderr_lines) | select('search', 'warning: ') | list }}"
+      when: khactl_join_warnings | length > 0

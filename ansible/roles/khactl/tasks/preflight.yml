@@ -22,8 +22,11 @@
   ansible.builtin.set_fact:
     khactl_found_here: >-
       {{ khactl_preflight | khactl.cluster.preflight_judged([khactl_pending, khactl_not_copied, khactl_not_needed, khactl_preflight_expected | default([])]
-      | flatten) }}
+      | flatten, ['KHA4312', 'KHA4313'] if khactl_ranges_are_new | bool else []) }}
   vars:
+    # A joining host only warns of an overlap. Until the cluster exists, its ranges can still be chosen.
+    khactl_ranges_are_new: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('khactl_has.member') | list | length == 0
+      and not khactl_restoring | default(false) }}"
     khactl_pending: "{{ (khactl_missing if khactl_has.manifest | length == 0 else khactl_half) + (['KHA4000'] if khactl_nodes_pending else []) }}"
     khactl_nodes_pending: "{{ khactl_pool_bundles | length > 0
       or khactl_bundle_kinds.nodes.wanted and (khactl_bundle_kinds.nodes.is_directory or not khactl_bundle_kinds.nodes.present) }}"

@@ -9,6 +9,8 @@ use crate::nodes::{self, local};
 use crate::state::agent::Agent;
 use crate::time;
 
+/// The name of the finding that says that khanode did not answer.
+pub(super) const UNANSWERED: &str = "node";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn findings(agent: &Agent, spec: &ValidSpec, witness: bool) -> Vec<Finding> {
@@ -29,10 +31,15 @@ pub(super) async fn findings(agent: &Agent, spec: &ValidSpec, witness: bool) -> 
             // khanode may still be starting.
             vec![Finding {
                 level: Level::Warning.into(),
-                ..super::blocking("node", &error.code, error.cause, &error.advice)
+                ..super::blocking(UNANSWERED, &error.code, error.cause, &error.advice)
             }]
         }
     }
+}
+
+/// Whether a member gets a kubelet or the built-in network from khanode.
+pub(crate) fn serves_members(spec: &ValidSpec) -> bool {
+    request(spec).is_some()
 }
 
 /// The settings that the checks depend on; `None` if a member gets neither a kubelet nor the built-in network.

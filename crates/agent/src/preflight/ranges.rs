@@ -1,4 +1,5 @@
-//! Compares the cluster's ranges with this host's networks and name servers. khanode compares the built-in network's range with the routes.
+//! Compares the cluster's ranges with this host's networks and name servers. khanode compares the built-in network's range with the
+//! routes, unless it does not answer.
 
 use khactl_model::spec::{Mode, PodNetwork, ValidSpec};
 use khactl_model::status::Problem;
@@ -7,7 +8,7 @@ use khactl_proto::v1::{Finding, finding::Level};
 
 use super::Arrival;
 
-pub(super) const CHECK: &str = "ranges";
+const CHECK: &str = "ranges";
 
 pub(crate) fn problems(spec: &ValidSpec) -> Vec<Problem> {
     if spec.control_plane.mode != Mode::Managed {
@@ -19,7 +20,7 @@ pub(crate) fn problems(spec: &ValidSpec) -> Vec<Problem> {
 }
 
 /// An existing cluster cannot change its ranges, so it refuses only a future node that would resolve no name.
-pub(super) fn findings(spec: &ValidSpec, arrival: Arrival) -> Vec<Finding> {
+pub(super) fn findings(spec: &ValidSpec, arrival: Arrival, lacks_khanode: bool) -> Vec<Finding> {
     let problems = problems(spec);
     let blocks = arrival == Arrival::Creates
         || (spec.nodes.is_some() && overlaps::hide_every_name_server(&problems));
@@ -38,9 +39,14 @@ pub(super) fn findings(spec: &ValidSpec, arrival: Arrival) -> Vec<Finding> {
     // Without the built-in network, a route in the pod range may be part of the operator's own pod network, so it only warns.
     let is_builtin =
         (spec.nodes.as_ref()).is_some_and(|nodes| nodes.network == PodNetwork::Builtin);
-    if arrival == Arrival::Creates && spec.control_plane.mode == Mode::Managed && !is_builtin {
-        let routes = overlaps::with_pod_ranges(spec.effective_pod_cidr().ranges());
-        findings.extend((routes.into_iter().flatten()).map(|it| describe(it, false)));
+    if arrival == Arrival::Creates && spec.control_plane.mode == Mode::Managed {
+        let pods: Vec<_> = spec.effective_pod_cidr().ranges().collect();
+        let routes = match (is_builtin, lacks_khanode) {
+            (false, _) => overlaps::with_pod_ranges(pods),
+            (true, true) => overlaps::with_pod_network(&pods),
+            (true, false) => Ok(Vec::new()),
+        };
+        findings.extend((routes.into_iter().flatten()).map(|it| describe(it, is_builtin)));
     }
     findings
 }

@@ -216,22 +216,8 @@ async fn provide_bundle(
         })
         .await
         .map_err(|status| failure(agent, CHECKING, &status))?;
-    let findings = checked.into_inner().findings;
-    refuse_blocking(&findings)?;
-    if output.format == Format::Table {
-        // The agent repeats these warnings.
-        let is_repeated = |check: &str| {
-            ["spec", "node", "firewall"]
-                .iter()
-                .any(|it| check.starts_with(it))
-        };
-        for found in of_host(&findings, Level::Warning).filter(|found| !is_repeated(&found.check)) {
-            warn(&format!(
-                "{} ({}); {}",
-                found.finding, found.code, found.cure
-            ));
-        }
-    }
+    // The agent shows the warnings when it creates the cluster.
+    refuse_blocking(&checked.into_inner().findings)?;
     missing.into_iter().try_for_each(|wanted| {
         bundle::download(
             wanted,
@@ -242,16 +228,13 @@ async fn provide_bundle(
     })
 }
 
-fn of_host(findings: &[Finding], level: Level) -> impl Iterator<Item = &Finding> {
-    findings.iter().filter(move |found| {
-        let subject = found.check.split(' ').next().unwrap_or_default();
-        found.level() == level && HOST_CHECKS.contains(&subject)
-    })
-}
-
 /// Fails as `init` would after the download.
 fn refuse_blocking(findings: &[Finding]) -> Result<(), Failure> {
-    let blocking: Vec<_> = of_host(findings, Level::Blocking).collect();
+    let blocks = |found: &&Finding| {
+        let subject = found.check.split(' ').next().unwrap_or_default();
+        found.level() == Level::Blocking && HOST_CHECKS.contains(&subject)
+    };
+    let blocking: Vec<_> = findings.iter().filter(blocks).collect();
     let code = match blocking.as_slice() {
         [] => return Ok(()),
         [only] => only.code.as_str(),

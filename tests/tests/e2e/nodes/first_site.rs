@@ -11,7 +11,7 @@ const SECOND_NETWORKS: [&str; 3] = ["10.96.0.11/24", "10.244.8.11/24", "10.244.9
 
 #[test]
 fn long_unsuitable_hosts_are_refused_and_warnings_stay_in_the_status() {
-    let cluster = Cluster::boot_with_nodes("nodessite", 1, 1, &built_bundle());
+    let cluster = Cluster::boot_with_nodes("nodessite", 2, 1, &built_bundle());
     let spec = cluster.spec().yaml() + &cluster.node_sections("controlPlane: schedulable");
     let addresses = |host: &str, verb: &str, networks: &[&str]| {
         for network in networks {
@@ -41,6 +41,11 @@ fn long_unsuitable_hosts_are_refused_and_warnings_stay_in_the_status() {
     let created = cluster.init_with("cp1", &spec);
     assert!(created.to_string().contains("holds 256 nodes"), "{created}");
     cluster.client_kubeconfig("cp1");
+
+    cluster.step("a member that would resolve no name is refused");
+    resolve_with("cp2", "10.96.0.10");
+    let token = cluster.token("cp1", &[]);
+    cluster.join("cp2", "cp1", &token).refused_with("KHA4313");
 
     cluster.step("a node that would resolve no name is refused, and the others are warned");
     let token = cluster.token("cp1", &["--role", "node"]);

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::pki::api_client::api_with_timeout;
-use crate::preflight::ranges;
+use crate::preflight::{node, ranges};
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
@@ -36,11 +36,11 @@ async fn resources(agent: &Agent, member: &Member) {
         }
         let exhausted = khactl_host::resources::exhausted(processes).await;
         member.health.measurements().diagnosis.exhausted = exhausted;
-        // With nodes, khanode reports these. A witness never uses the ranges.
+        // khanode reports these on a member that it serves. A witness never uses the ranges.
         let state = member.cluster.state();
         let own = state.host_by_id(member.cluster.record.host_id);
         let is_witness = own.is_some_and(|own| own.role == khactl_model::state::Role::Witness);
-        let spec = (current.of(&state)).filter(|spec| spec.nodes.is_none() && !is_witness);
+        let spec = (current.of(&state)).filter(|spec| !node::serves_members(spec) && !is_witness);
         let overlaps = spec.map(|spec| ranges::problems(&spec));
         member.health.measurements().overlaps = overlaps.unwrap_or_default();
         time::tick(RESOURCES_INTERVAL).await;
