@@ -14,7 +14,8 @@ sections! {
             "Install `kmod` and the modules of the running kernel.";
         NODE_HOST_OCCUPIED = "KHA4204",
             "The host has another kubelet or containerd, or the files of another kubelet. khactl never changes them.",
-            "Stop and disable them. On a kubeadm node, drain it and run `kubeadm reset`.";
+            "Stop and disable them, and Docker. On a kubeadm node, drain it and run `kubeadm reset`. If a path that the message names remains, \
+             reboot and rename it.";
         NODE_HOST_JOINED = "KHA4205",
             "The host is a node of another cluster or under another name, it is a node and was to become a member, \
              its state is unreadable, or its reset is incomplete.",

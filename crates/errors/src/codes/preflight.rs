@@ -16,7 +16,7 @@ sections! {
             "Set `advertiseAddress` in `/etc/khactl/khad.yaml` to one of this host's addresses and restart khad. Run khad as root.";
         DATA_DISK_FULL = "KHA1103",
             "The data directory has less than 512 MiB free, or its free space cannot be determined.",
-            "Free up space, or move `--data-dir`.";
+            "Free up space, or set `dataDir` in `/etc/khactl/khad.yaml` and restart khad.";
         DATA_DISK_LOW = "KHA1104",
             "Warning: the data directory has less than 4 GiB free.",
             "Add space before etcd grows. Its database can reach 2 GiB.";
@@ -83,7 +83,7 @@ sections! {
             "Put the data directory on a dedicated SSD. Look for other writers with `iostat -x 1`.";
         DATA_ON_TMPFS = "KHA1126",
             "Warning: the data directory is on tmpfs, so a power failure erases this host's data.",
-            "Move `--data-dir` to a disk.";
+            "Before `init` or `join`, set `dataDir` in `/etc/khactl/khad.yaml` to a directory on a disk, and restart khad.";
         NAME_RESOLVES_ELSEWHERE = "KHA1127",
             "Warning: the host's name resolves to an address that the host does not have. khactl connects by address, but users \
              connect by name.",

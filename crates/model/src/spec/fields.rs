@@ -129,6 +129,12 @@ impl Reader {
         });
     }
 
+    pub(super) fn warn_of_empty(&mut self, path: &str, effect: &str) {
+        let advice = "Write a value, or remove the field.".to_owned();
+        let message = format!("it has no value, so {effect}");
+        self.warning(path, Code::Empty, message, advice);
+    }
+
     /// Whether an error was already recorded at this path, a descendant or an ancestor.
     pub(crate) fn is_broken(&self, path: &str) -> bool {
         let inside = |inner: &str, outer: &str| {
@@ -226,7 +232,7 @@ impl Reader {
                 continue;
             }
             // The parser places a missing value at the next token, which may be lines away.
-            let is_empty = value.is_null() && value.text() != Some("null");
+            let is_empty = value.is_empty();
             self.positions.record(
                 &path,
                 if is_empty {
@@ -237,13 +243,7 @@ impl Reader {
             );
             // An add-on is turned on by naming it.
             if is_empty && known.is_some() && fields.path != "spec.addons" {
-                let message = "it has no value, so its default applies".to_owned();
-                self.warning(
-                    &path,
-                    Code::Empty,
-                    message,
-                    "Write a value, or remove the field.".to_owned(),
-                );
+                self.warn_of_empty(&path, "its default applies");
             }
             fields.entries.insert(text, value);
         }
@@ -405,7 +405,12 @@ impl Reader {
             text,
             plain: *plain,
         }) {
-            Ok(value) => Some(value),
+            Ok(value) => {
+                if node.is_empty() {
+                    self.warn_of_empty(path, &format!("it is read as the text \"{text}\""));
+                }
+                Some(value)
+            }
             Err(refusal) => {
                 self.refuse(path, text, refusal);
                 None

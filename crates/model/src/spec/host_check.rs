@@ -220,7 +220,8 @@ impl Check<'_> {
                 let message =
                     format!("the {whose} network {cidr} contains this host's address {own}");
                 let advice = format!(
-                    "Choose a range that contains no host or client: set {path}, or pass --{whose}-cidr to `khactl init --vip`."
+                    "For a new cluster, choose a range that contains no host or client: set {path}, or pass --{whose}-cidr to `khactl init --vip`. \
+                     Otherwise give this host another address."
                 );
                 self.problem(path, Code::HostInsideClusterNetwork, message, &advice);
             }

@@ -140,6 +140,16 @@ fn a_setting_without_a_value_or_without_an_effect_is_named() {
             Code::Empty,
         ),
         (
+            "    scheduler:\n      extraArgs:\n        profiling:",
+            "spec.controlPlane.scheduler.extraArgs.profiling",
+            Code::Empty,
+        ),
+        (
+            "  addons: {kubelet: {config: {readOnlyPort: }}}",
+            "spec.addons.kubelet.config.readOnlyPort",
+            Code::Empty,
+        ),
+        (
             "  network: {podCidr: 10.244.0.0/24}",
             "spec.network.podCidr",
             Code::Ineffective,
@@ -164,5 +174,15 @@ fn a_setting_without_a_value_or_without_an_effect_is_named() {
         let mut expected = vec![("spec.vip.failback", Code::Ineffective)];
         expected.extend((!path.is_empty()).then_some((path, code)));
         assert_eq!(found, expected, "{lines}");
+    }
+}
+
+#[test]
+fn an_unquoted_schedule_gets_the_advice_to_quote_it() {
+    for schedule in ["*/5 * * * *", "@daily"] {
+        let lines = format!("  backup:\n    schedule: {schedule}");
+        let problems = parse("# end", &lines).unwrap_err().problems;
+        let advises = problems.iter().any(|it| it.advice.contains("in quotes"));
+        assert!(advises, "{problems:?}");
     }
 }

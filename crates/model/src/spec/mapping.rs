@@ -38,7 +38,12 @@ impl Reader {
                     .map(|(index, item)| self.json(item, &format!("{path}[{index}]")))
                     .collect()
             }
-            Value::Scalar { .. } if node.is_null() => Json::Null,
+            Value::Scalar { .. } if node.is_null() => {
+                if node.is_empty() {
+                    self.warn_of_empty(path, "it is read as null");
+                }
+                Json::Null
+            }
             Value::Scalar { text, plain: true } => match text.as_str() {
                 "true" | "True" | "TRUE" => true.into(),
                 "false" | "False" | "FALSE" => false.into(),

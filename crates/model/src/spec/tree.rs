@@ -44,6 +44,11 @@ impl Node {
         matches!(&self.value, Value::Scalar { text, plain: true } if matches!(text.as_str(), "" | "~" | "null"))
     }
 
+    /// A null that is not spelled out, so the value was probably forgotten.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.is_null() && self.text() != Some("null")
+    }
+
     pub(crate) fn text(&self) -> Option<&str> {
         match &self.value {
             Value::Scalar { text, .. } => Some(text),
@@ -136,6 +141,8 @@ impl Tree {
                     let line = text.lines().nth(position.line - 1).unwrap_or_default();
                     let advice = if line.contains(": *") {
                         QUOTE_STAR
+                    } else if line.contains(": @") {
+                        "Put a value that begins with @ in quotes, for example \"@daily\"."
                     } else {
                         "Correct this line or the lines just above it; the rest of the file was not read."
                     };

@@ -237,14 +237,14 @@ impl ClusterState {
                 return Err(Refused::new(
                     codes::HOST_NAME_TAKEN,
                     format!("the cluster already has a host named {name}, at {taken}"),
-                    "give the new host another name (hostName in its /etc/khactl/khad.yaml), or remove the old one first",
+                    "set another hostName in the new host's /etc/khactl/khad.yaml and run `systemctl restart khad khanode` there, or remove the old host first",
                 ));
             }
             if other != name && taken == address {
                 return Err(Refused::new(
                     codes::HOST_ADDRESS_TAKEN,
                     format!("{address} is already the address of host {other}"),
-                    "set advertiseAddress to the host's own address in its /etc/khactl/khad.yaml, or remove the old host first",
+                    "set advertiseAddress to the host's own address in its /etc/khactl/khad.yaml and run `systemctl restart khad khanode` there, or remove the old host first",
                 ));
             }
         }
