@@ -192,3 +192,15 @@ impl From<Mismatch> for rustls::Error {
         ))))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_that_closes_the_connection_is_not_said_to_lack_tls() {
+        let address = SocketAddr::from(([127, 0, 0, 1], 9443));
+        let error = handshake_error(address, io::ErrorKind::UnexpectedEof.into());
+        assert!(error.to_string().contains("may be restarting"), "{error}");
+    }
+}

@@ -184,7 +184,7 @@ impl Runtime {
             let waits = starting && plan.problems.iter().all(is_harmless);
             plan.advisories.extend(self.host_advisories(desired));
             report_health(&node, desired, &plan, network, waits);
-            node.set_problems("disk", Vec::from_iter(full_disk(&node)));
+            node.set_problems("disk", Vec::from_iter(full_disk(&node.config.data_dir)));
             let rotated = logs::rotate(node.config.log_dir()).await;
             node.set_error("logs", rotated.context("rotate the logs").err());
 
@@ -275,8 +275,7 @@ fn report_health(node: &Node, desired: &Desired, plan: &Plan, network: Health, s
 }
 
 /// The kubelet reports no disk pressure if it uses another file system, or has other thresholds.
-fn full_disk(node: &Node) -> Option<Problem> {
-    let directory = &node.config.data_dir;
+fn full_disk(directory: &std::path::Path) -> Option<Problem> {
     let space = khactl_host::network::disk_space(directory).ok()?;
     (space.free < DISK_FREE_MIN).then(|| Problem {
         code: codes::NODE_HOST_DISK_FULL.to_owned(),
@@ -299,4 +298,16 @@ fn process_name(daemon: Daemon) -> ProcessName {
 
 fn now_ms() -> u64 {
     u64::try_from(khactl_sys::clock::boottime().as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_system_without_free_space_is_reported() {
+        let found = full_disk("/proc".as_ref()).unwrap();
+        assert_eq!(found.code, "KHA4216");
+        assert_eq!(full_disk(&std::env::temp_dir()), None);
+    }
 }

@@ -120,6 +120,15 @@ fn a_hole_is_named_and_a_later_full_backup_closes_it() {
 }
 
 #[test]
+fn changes_that_wait_to_be_shipped_are_no_gap() {
+    let gaps = |at_ms| {
+        let fulls = [full(100, 10, 10), full(at_ms, 25, 25)];
+        catalog(&fulls, &[name(11, 20, 100, 200)]).gaps().len()
+    };
+    assert_eq!((gaps(5_000), gaps(HOUR)), (0, 1));
+}
+
+#[test]
 fn segments_that_stop_inside_the_snapshot_are_not_replayed() {
     let catalog = catalog(&[full(100, 10, 15)], &[name(11, 12, 90, 95)]);
     assert_eq!(catalog.choose(Point::Latest).unwrap().segments, []);

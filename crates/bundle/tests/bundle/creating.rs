@@ -231,6 +231,16 @@ fn wrong_and_useless_checksums_are_refused() {
 }
 
 #[test]
+fn a_failed_download_names_the_host_that_it_is_redirected_to() {
+    let site = site(host_arch());
+    let target = site.url().replace("127.0.0.1", "localhost") + "/moved";
+    site.redirect(&path("kube-scheduler", host_arch()), &target);
+    site.fail("/moved", &[Fault::Unavailable; 50]);
+    let error = refused(&site).to_string();
+    assert!(error.contains("redirected to localhost"), "{error}");
+}
+
+#[test]
 fn a_missing_file_is_reported_without_retries() {
     let site = site(host_arch());
     let path = path(KUBERNETES[0], host_arch());

@@ -4,6 +4,7 @@ use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::FENCED;
 use khactl_model::state::Role;
+use khactl_model::status::diagnosis::OOM_KILLED;
 use khactl_plan::effect::Effect;
 use khactl_plan::{Status, crash_of, exits_of};
 
@@ -112,6 +113,22 @@ fn a_crash_loop_is_reported_with_its_last_lines_and_cause() {
     assert_eq!((crash.ends, crash.how.as_str()), (3, "exit code 1"));
     assert_eq!(crash.last_lines, [line]);
     assert_eq!(crash_of(&cluster.facts["cp1"], ComponentName::Etcd), None);
+}
+
+#[test]
+fn a_crash_loop_names_the_oom_killer() {
+    let mut cluster = settled();
+    cluster.exit("cp1", APISERVER, 3);
+    let facts = cluster.facts.get_mut("cp1").unwrap();
+    let exits = &mut facts
+        .processes
+        .get_mut(&APISERVER)
+        .unwrap()
+        .unexpected_exits;
+    exits.last = format!("signal 9{OOM_KILLED}");
+    let problem = cluster.plan("cp1").problems.remove(0);
+    assert!(problem.text.contains("OOM killer ended it"), "{problem:?}");
+    assert!(problem.advice.contains("add memory"), "{problem:?}");
 }
 
 #[test]

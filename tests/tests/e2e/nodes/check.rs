@@ -26,10 +26,24 @@ fn long_check_names_each_fault_and_cleans_up() {
     passes(&cluster);
 
     let kubelet = ["logs KHA4813", "exec KHA4813"];
-    fails_without(&cluster, "input", "tcp dport 10250", &kubelet);
-    fails_without(&cluster, "input", "udp dport 8472", &["network KHA4814"]);
+    fails_without(&cluster, "n1", "input", "tcp dport 10250", &kubelet);
+    fails_without(
+        &cluster,
+        "n1",
+        "input",
+        "udp dport 8472",
+        &["network KHA4814"],
+    );
     let tcp = r#"iifname "kha-vxlan" ip protocol tcp"#;
-    fails_without(&cluster, "forward", tcp, &["network KHA4815"]);
+    fails_without(&cluster, "n1", "forward", tcp, &["network KHA4815"]);
+    // The API server does not run as root.
+    for (packets, expected) in [
+        ("ct status dnat", "host-service KHA4808"),
+        ("meta skuid != 0", "api-to-pod KHA4809"),
+    ] {
+        let packets = format!("ip daddr 10.244.0.0/16 ip protocol tcp {packets}");
+        fails_without(&cluster, "cp1", "output", &packets, &[expected]);
+    }
 
     khactl(&cluster, "manifests pause khactl-coredns").ok();
     kubectl(
@@ -82,13 +96,13 @@ pub(super) fn passes(cluster: &Cluster) {
     );
 }
 
-/// Runs the check while n1 drops these packets.
-fn fails_without(cluster: &Cluster, hook: &str, packets: &str, expected: &[&str]) {
+/// Runs the check while a host drops these packets.
+fn fails_without(cluster: &Cluster, host: &str, hook: &str, packets: &str, expected: &[&str]) {
     let chain = format!("add chain ip test faults {{ type filter hook {hook} priority -10; }}");
     let rule = format!("add rule ip test faults {packets} drop");
-    cluster.sh("n1", &format!("nft 'add table ip test; {chain}; {rule}'"));
+    cluster.sh(host, &format!("nft 'add table ip test; {chain}; {rule}'"));
     fails(cluster, expected);
-    cluster.sh("n1", "nft delete table ip test");
+    cluster.sh(host, "nft delete table ip test");
 }
 
 /// Exactly the expected checks fail.
