@@ -211,9 +211,10 @@ async fn probe_component(
             let same = found.as_ref().filter(|found| found.pid == target.pid);
             // A hung process stays hung when the probe settings change.
             let same = same.filter(|found| found.fact.hung.is_none());
-            same.is_some_and(|found| found.fact.ready || found.fact.failing)
+            same.map(|found| found.fact.clone())
+                .filter(|fact| fact.ready || fact.failing)
         };
-        let probe_process = probe_process(&target, served, &health, |fact| {
+        let probe_process = probe_process(&target, served.as_ref(), &health, |fact| {
             let updated = Some(ProbeState {
                 pid: target.pid,
                 fact,
@@ -232,28 +233,28 @@ async fn probe_component(
     }
 }
 
-/// Probes one process forever and calls `publish` after every result. `served` means that the process has been ready under previous
-/// probe settings.
+/// Probes one process forever and calls `publish` after every result. `served` is the last result of a process that has been ready
+/// under previous probe settings.
 async fn probe_process(
     target: &Target,
-    served: bool,
+    served: Option<&ProbeFact>,
     health: &HealthView,
     publish: impl Fn(ProbeFact),
 ) {
     let mut probing = Probing::new(target.probes.clone(), target.started_at_ms, time::boot_ms());
-    if served {
-        probing.has_served();
+    if let Some(earlier) = served {
+        probing.has_served(earlier);
     }
     let is_timed =
         |kind| (target.component, kind) == (ComponentName::KubeApiserver, ProbeKind::Readiness);
-    if is_timed(ProbeKind::Readiness) && !served {
+    if is_timed(ProbeKind::Readiness) && served.is_none() {
         health.measurements().api = Samples::default();
     }
     // The probes that are not in flight.
     let mut idle: BTreeMap<ProbeKind, PreparedProbe> = BTreeMap::new();
     let mut in_flight: FuturesUnordered<BoxFuture<'static, ProbeOutcome>> = FuturesUnordered::new();
     // A new CA or new settings say nothing about the process, so its last result holds until the next one.
-    if !served {
+    if served.is_none() {
         publish(probing.fact());
     }
     loop {

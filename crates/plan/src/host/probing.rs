@@ -102,12 +102,17 @@ impl Probing {
     }
 
     /// Records that the process was ready under earlier probe settings. This keeps a misconfigured new probe from restarting it on all
-    /// hosts at once.
-    pub fn has_served(&mut self) {
+    /// hosts at once. The readiness in `earlier` holds until the new readiness probe answers, even if the liveness probe answers first.
+    pub fn has_served(&mut self, earlier: &ProbeFact) {
         self.served = true;
         self.reconfigured = true;
         if !self.up {
             self.mark_started(self.seen_at_ms);
+        }
+        if self.probes.readiness.is_some() {
+            self.ready = earlier.ready;
+            self.failing = earlier.failing;
+            self.detail.clone_from(&earlier.detail);
         }
     }
 
@@ -210,7 +215,8 @@ impl Probing {
                 self.served |= now_ms.saturating_sub(self.up_since_ms) >= READY_WITHIN_MS;
                 let fails = history.failures >= spec.failure_threshold;
                 self.failing |= fails && self.served;
-                if !self.ready || fails {
+                // Readiness under earlier settings does not outlast the first failure.
+                if !self.ready || !history.passed || fails {
                     self.ready = false;
                     self.detail = why;
                 }

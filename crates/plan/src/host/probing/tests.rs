@@ -14,6 +14,13 @@ fn fail() -> Result<(), String> {
     Err("no answer".to_owned())
 }
 
+fn ready() -> ProbeFact {
+    ProbeFact {
+        ready: true,
+        ..ProbeFact::default()
+    }
+}
+
 /// Runs the probes until `until_ms`. A failure takes the whole timeout, and a success no time. Returns when the process was found hung.
 fn run(
     probing: &mut Probing,
@@ -110,7 +117,7 @@ fn fast_readiness_probing_is_limited_in_time() {
     assert_eq!(pause(&mut new, START + READY_WITHIN_MS), UNREADY_PERIOD_MS);
     // A process that was ready gets the full time of its failure threshold.
     let mut served = Probing::new(wrong, START, START);
-    served.has_served();
+    served.has_served(&ready());
     assert_eq!(pause(&mut served, START + 50), 10_000);
 }
 
@@ -190,7 +197,7 @@ fn a_liveness_probe_that_never_passed_stops_no_ready_process() {
 
     // A reconfigured probe may have the wrong port.
     let mut probing = Probing::new(apiserver(), START, START + 400_000);
-    probing.has_served();
+    probing.has_served(&ready());
     fails(&mut probing, Readiness, 9);
     let fact = fails(&mut probing, Liveness, 9);
     assert!(fact.failing && fact.doubted.is_some() && fact.hung.is_none());
@@ -222,12 +229,40 @@ fn before_readiness_a_liveness_probe_counts_if_it_equals_the_startup_probe() {
 #[test]
 fn a_ready_process_skips_a_new_startup_probe() {
     let mut probing = Probing::new(apiserver(), START, START + 10_000);
-    probing.has_served();
+    probing.has_served(&ready());
     let found = run(&mut probing, START + 10_000, START + 700_000, |kind| {
         kind != Startup
     });
     assert_eq!(found, None);
     assert!(probing.fact().ready);
+}
+
+/// An upgrade changes the scheduler's probes, and a rotation changes the CA that the API server's probes trust.
+#[test]
+fn readiness_holds_until_a_changed_readiness_probe_answers() {
+    let failing = ProbeFact {
+        failing: true,
+        detail: "etcd has no leader".to_owned(),
+        ..ProbeFact::default()
+    };
+    for component in [ComponentName::KubeApiserver, ComponentName::KubeScheduler] {
+        for earlier in [ready(), failing.clone()] {
+            for liveness in [Ok(()), fail()] {
+                for readiness in [Ok(()), fail()] {
+                    let mut probing = Probing::new(Probes::of(component), START, START + 10_000);
+                    probing.has_served(&earlier);
+                    probing.answered(Liveness, START + 10_001, liveness.clone());
+                    assert_eq!(probing.fact(), earlier, "{component:?}");
+                    probing.answered(Readiness, START + 10_002, readiness.clone());
+                    assert_eq!(probing.fact().ready, readiness.is_ok());
+                    assert_eq!(
+                        probing.fact().failing,
+                        earlier.failing && readiness.is_err()
+                    );
+                }
+            }
+        }
+    }
 }
 
 #[test]
@@ -286,7 +321,7 @@ fn losing_readiness_counts_as_failing_but_starting_does_not() {
 
     // The process was ready before its probes changed.
     let mut probing = Probing::new(probes.clone(), START, START);
-    probing.has_served();
+    probing.has_served(&ready());
     for failing in [false, true] {
         probing.answered(Readiness, START, fail());
         assert_eq!(probing.fact().failing, failing);
