@@ -31,6 +31,12 @@ static NODE_CODES: LazyLock<BTreeSet<&'static str>> = LazyLock::new(|| {
                 .any(|prefix| entry.name.starts_with(*prefix))
         })
         .map(|entry| entry.code)
+        // Members without a kubelet report these too.
+        .chain([
+            codes::SERVICE_RANGE_OVERLAPS,
+            codes::NAME_SERVER_IN_CLUSTER_RANGE,
+            codes::CANNOT_CLOSE_SOCKETS,
+        ])
         .collect()
 });
 

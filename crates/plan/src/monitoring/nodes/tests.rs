@@ -327,6 +327,16 @@ fn every_problem_of_a_nodes_host_reaches_the_status_under_its_own_code() {
 }
 
 #[test]
+fn a_nodes_advisories_about_its_network_keep_their_codes() {
+    for code in ["KHA4301", "KHA4312", "KHA4313", "KHA4768"] {
+        let mut world = World::new("", 1);
+        world.report().advisories = vec![problem(code, "")];
+        let shown = world.status().0.advisories;
+        assert!(shown.iter().any(|found| found.code == code), "{shown:?}");
+    }
+}
+
+#[test]
 fn the_same_advisory_of_many_nodes_is_shown_once() {
     let mut world = World::new("", 3);
     for (report, _) in world.facts.reports.values_mut() {
