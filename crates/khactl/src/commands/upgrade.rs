@@ -108,7 +108,17 @@ async fn apply(
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    end_emulation(agent, allow_removed_apis, args, output).await
+    let finalized = end_emulation(agent, allow_removed_apis, args, output).await;
+    finalized.map_err(after_first_step)
+}
+
+/// The agent's advice knows only the second step of `--finalize`.
+fn after_first_step(mut failure: Failure) -> Failure {
+    failure.advice = failure.advice.replace(
+        "nothing was changed",
+        "the new binaries are already running, so then run `khactl upgrade finalize`",
+    );
+    failure
 }
 
 /// Asks for confirmation, unless the command changes nothing or only follows the upgrade in progress.
@@ -239,4 +249,24 @@ fn page(plan: &UpgradePlan) -> String {
         let _ = write!(page, "\nwarning: {warning}");
     }
     page
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_second_step_does_not_deny_the_first() {
+        let refusal = Failure::new(
+            "KHA2704",
+            CONTEXT,
+            "cp2 is degraded",
+            "fix that first; nothing was changed",
+        );
+        let advice = after_first_step(refusal).advice;
+        assert!(
+            advice.ends_with("run `khactl upgrade finalize`"),
+            "{advice}"
+        );
+    }
 }
