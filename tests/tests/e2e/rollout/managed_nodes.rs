@@ -4,7 +4,7 @@
 //! network sysctls are writable, and `systemctl reboot` restarts only the container.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use khactl_tests::{
@@ -43,12 +43,29 @@ ExecStop=ip route add blackhole 10.77.0.100
 #[test]
 fn playbooks_and_units_run_nodes() {
     let hosts = Hosts::up("e2emanaged", 2);
-    let inventory = inventory(&hosts);
+    let vars = variables(&hosts);
     for host in [MEMBER, NODE] {
         nest(&hosts, host);
     }
 
+    // A network in the Service range prevents a new cluster on a control-plane host, and is only a warning on a node.
+    let second_network = |verb: &str| {
+        hosts
+            .sh(NODE, &format!("ip address {verb} 10.96.0.12/24 dev eth0"))
+            .ok()
+    };
+    second_network("add");
+    let refused = hosts.playbook("site", &hosts.inventory(&[MEMBER, NODE], &vars), &[]);
+    assert!(
+        !refused.is_ok() && refused.stdout.contains("BLOCKS  ranges"),
+        "{refused}"
+    );
+
+    let inventory = hosts.inventory(&[MEMBER], &vars);
+    add_group(&inventory, "khactl_managed_nodes", "n1");
     let printed = hosts.playbook("site", &inventory, &["-vvv"]).ok();
+    assert!(printed.contains("KHA4312"), "{printed}");
+    second_network("del");
     await_nodes(&hosts, &["cp1", "n1"]);
     assert!(!shows_a_token(&printed) && !printed.contains(PASSWORD));
     assert!(!shows_a_token(
@@ -195,9 +212,9 @@ fn nest(hosts: &Hosts, host: &str) {
     }
 }
 
-fn inventory(hosts: &Hosts) -> PathBuf {
+fn variables(hosts: &Hosts) -> Value {
     let bundle = node_binaries().join(format!("nodes-{}", bundle_versions().0));
-    let vars = json!({
+    json!({
         "khactl_package": Packages::build(hosts.scratch(), Version::Current).deb,
         "khactl_nodes_enabled": true,
         "khactl_nodes_bundle_source": bundle,
@@ -212,8 +229,5 @@ fn inventory(hosts: &Hosts) -> PathBuf {
             "kubeProxy": {"enabled": false},
             "kubelet": {"config": {"cgroupsPerQOS": false, "enforceNodeAllocatable": ["none"]}},
         }},
-    });
-    let file = hosts.inventory(&[MEMBER], &vars);
-    add_group(&file, "khactl_managed_nodes", "n1");
-    file
+    })
 }
