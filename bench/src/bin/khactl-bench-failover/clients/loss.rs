@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use khactl_lab::Signal;
 use khactl_lab::measure::{micros, now_us};
+use khactl_model::spec::RECOMMENDED_SECURITY;
 use khactl_tests::{Cluster, Extension, LONG, Place, Random, SOON, Series, built_bundle, until};
 
 use super::figures::Figures;
@@ -49,13 +50,13 @@ enum Clients {
 pub(super) fn measure(roles: Roles, rounds: usize) -> anyhow::Result<Figures> {
     let (mut figures, mut random) = (Figures::default(), Random::seeded());
     let cluster = Cluster::boot_with_nodes("benchloss", MEMBERS.len(), 0, &built_bundle());
-    // The arguments are those of a new spec.
+    // The arguments, the security settings and the reservations are those of a new spec.
     cluster.form_from(&format!(
         "{}    apiServer: {{extraSans: [{}], extraArgs: {{goaway-chance: '0.001'}}}}\n    \
-         controllerManager: {{extraArgs: {{kube-api-qps: '200', kube-api-burst: '300'}}}}\n{}",
+         controllerManager: {{extraArgs: {{kube-api-qps: '200', kube-api-burst: '300'}}}}\n{}{RECOMMENDED_SECURITY}",
         cluster.spec().yaml(),
         Contender::KeepalivedHaproxy.vip(),
-        cluster.node_sections("controlPlane: schedulable")
+        cluster.node_sections("controlPlane: schedulable, protectHosts: true")
     ));
     cluster.await_nodes(&MEMBERS);
     cluster.deploy_web_on(&MEMBERS);
