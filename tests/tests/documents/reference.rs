@@ -125,10 +125,7 @@ fn spec_reference_is_current() {
         "This page lists every field of `cluster.yaml` and is generated from [its JSON schema](cluster.schema.json). A test checks the schema's fields, ",
         "limits, allowed values and defaults against khactl. For completion and validation in an editor, save the schema next to the spec and start the spec with:\n\n",
         "```yaml\n# yaml-language-server: $schema=cluster.schema.json\n```\n\n",
-        "The file may use anchors, aliases and merge keys, which may add up to 256 KiB. A list may be written as values with commas \
-         between them, `extraArgs` as a list of `flag=value`, and a duration as `1m30s`. `kubernetesVersion` may name only the minor \
-         version of a bundle that is on the host. `metadata.labels` and `metadata.annotations` are accepted and not stored. A field \
-         without a value has its default, and causes a warning.\n\n\
+        "Some values have [other accepted forms](spec-changes.md#accepted-forms). A field without a value has its default, and causes a warning.\n\n\
          Unknown fields are errors. `khactl config validate -f cluster.yaml` reports all errors in a file, each with its line and column. For the fields that can change ",
         "in a running cluster, see [operations](../operating/operations.md#changing-the-spec).\n",
     ));
@@ -306,7 +303,7 @@ fn fields(section: &SpecField<'_>) -> String {
             table,
             "| `{name}` | {} | {} | {default} |",
             cell(&description),
-            values(&field)
+            cell(&values(&field))
         );
     }
     table

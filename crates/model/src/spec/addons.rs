@@ -20,7 +20,7 @@ pub const IMAGE_REPOSITORY: &str = "registry.k8s.io";
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct AddonsSpec {
-    /// The registry and path that the add-ons' images are pulled from.
+    /// The registry and path of the add-ons' images and the sandbox image. A change drains and updates the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(example = &"mirror.example.org/k8s", extend("default" = IMAGE_REPOSITORY)))]
     pub image_repository: Option<String>,
@@ -42,7 +42,7 @@ pub struct AddonsSpec {
     /// Enforces NetworkPolicies on the built-in network. It is installed if this section is present. Requires feature level 4.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network_policy: Option<NetworkPolicySpec>,
-    /// Settings for the kubelets that join with a worker token.
+    /// Settings for all kubelets. A change drains and updates the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubelet: Option<KubeletSpec>,
 }
@@ -127,7 +127,7 @@ pub struct MetricsServerSpec {
     pub enabled: bool,
     /// The complete image name, instead of the version that matches the Kubernetes minor.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(example = &"registry.k8s.io/metrics-server/metrics-server:v0.8.1"))]
+    #[cfg_attr(feature = "schema", schemars(example = &"registry.k8s.io/metrics-server/metrics-server:v0.9.0"))]
     pub image: Option<String>,
     /// The release to run unless the one that matches the Kubernetes minor is newer. `image` overrides it. Requires feature level 5.
     #[serde(rename = "minVersion", skip_serializing_if = "Option::is_none")]
@@ -201,8 +201,8 @@ pub struct NetworkPolicySpec {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct KubeletSpec {
-    /// Fields of a `KubeletConfiguration`, merged over khactl's defaults. A null removes a default. A node reads them when it
-    /// joins.
+    /// Fields of a `KubeletConfiguration`, merged over khactl's defaults. A null removes a default. A change drains and
+    /// updates the nodes, except kubeadm workers, which read these fields only when they join.
     pub config: Map<String, Value>,
 }
 

@@ -14,7 +14,8 @@ use super::{ClusterSpec, ExtraArgs, MaxUnavailable, scalars};
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(extend("required" = ["bundle"])))]
 pub struct NodesSpec {
-    /// The directory of the node bundle on the control-plane hosts. `bundle create --nodes` makes such a bundle.
+    /// The directory of the node bundle on the control-plane hosts. `bundle create --nodes` makes such a bundle. Another
+    /// bundle drains and updates the nodes.
     #[cfg_attr(feature = "schema", schemars(example = &"/var/lib/khactl/bundles/nodes"))]
     pub bundle: String,
     /// Whether the control-plane hosts are nodes too.
@@ -48,7 +49,7 @@ pub struct NodesSpec {
     /// level 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubelet: Option<super::NodeKubeletSpec>,
-    /// Up to 64 groups of nodes with settings of their own, by name. Requires feature level 3.
+    /// Up to 64 groups of nodes with settings of their own, by name. A change can drain and update a pool's nodes. Requires feature level 3.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pools: BTreeMap<String, super::PoolSpec>,
     /// Powers off a node that is lost, so that its Pods can start elsewhere. Requires feature level 3.

@@ -390,7 +390,7 @@ struct Body<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(with = "Option<String>", example = &"api.example.org:6443"))]
     endpoint: Option<&'a Endpoint>,
-    /// CoreDNS, kube-proxy and the kubelet configuration. Only in `managed` mode.
+    /// The add-ons, such as CoreDNS and kube-proxy, and the kubelet configuration. Only in `managed` mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     addons: Option<&'a AddonsSpec>,
     /// The nodes that khactl runs, and their pod network. Only in `managed` mode. Requires feature level 2.
