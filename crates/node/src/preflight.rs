@@ -147,24 +147,29 @@ pub(crate) fn for_kubelet(config: &Config, desired: Option<&Desired>) -> Vec<Fin
     ]
 }
 
-/// In a Pod, a loopback address is the Pod's own, so CoreDNS forwards to itself and exits. Other Pods run, so this only warns.
+/// CoreDNS exits if it has no name server, or a loopback address, which in a Pod is its own. Other Pods run, so this only warns.
 fn resolver(config: &Config, wanted: Option<&NodeConfig>) -> Finding {
     let path = wanted
         .and_then(|wanted| wanted.kubelet.get("resolvConf")?.as_str())
         .filter(|path| !path.is_empty())
         .unwrap_or_else(|| Platform::detect(config).resolv_conf());
     let text = tool::text(config.host(path.trim_start_matches('/')));
-    let loopback: Vec<String> = overlaps::listed_name_servers(&text)
+    let mut faults: Vec<String> = overlaps::listed_name_servers(&text)
         .filter(std::net::IpAddr::is_loopback)
         .map(|address| format!("{path} names {address}, so CoreDNS would exit on this node"))
         .collect();
-    let mut found = finding(
-        "resolver",
-        codes::NODE_HOST_LOOPBACK_RESOLVER,
-        &loopback,
-        "set resolvConf in spec.addons.kubelet.config to a file that names the upstream servers on every node",
-    );
-    if !loopback.is_empty() {
+    let mut advice = "set resolvConf in spec.addons.kubelet.config to a file that names the upstream servers on every node";
+    if !text
+        .lines()
+        .any(|line| line.trim_start().starts_with("nameserver"))
+    {
+        faults.push(format!(
+            "{path} has no name server, so CoreDNS would exit on this node"
+        ));
+        advice = "add a `nameserver` line to that file, or in the service that writes it, and delete CoreDNS's Pods; a site without DNS can name its gateway";
+    }
+    let mut found = finding("resolver", codes::NODE_HOST_RESOLVER, &faults, advice);
+    if !faults.is_empty() {
         found.set_level(Level::Warning);
     }
     found
@@ -272,8 +277,22 @@ mod tests {
         assert_eq!(found.level(), Level::Warning);
         assert!(found.finding.contains("127.0.0.53") && !found.finding.contains("::1"));
         let own = serde_json::from_str(r#"{"kubelet": {"resolvConf": "/etc/upstream"}}"#).unwrap();
+        config.put("etc/upstream", "nameserver 10.0.0.2\n");
         assert_eq!(resolver(&config, Some(&own)).level(), Level::Ok);
         config.put("run/systemd/resolve/resolv.conf", "nameserver 10.0.0.1\n");
+        assert_eq!(resolver(&config, None).level(), Level::Ok);
+    }
+
+    #[test]
+    fn a_missing_name_server_is_named() {
+        let root = tempfile::tempdir().unwrap();
+        let config = Config::below(root.path());
+        assert_eq!(resolver(&config, None).level(), Level::Warning);
+        config.put("etc/resolv.conf", "# nameserver 10.0.0.1\nsearch test\n");
+        let found = resolver(&config, None);
+        assert_eq!(found.level(), Level::Warning);
+        assert!(found.finding.contains("no name server"), "{found:?}");
+        config.put("etc/resolv.conf", "nameserver fe80::1%eth0\n");
         assert_eq!(resolver(&config, None).level(), Level::Ok);
     }
 

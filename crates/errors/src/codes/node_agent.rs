@@ -32,9 +32,9 @@ sections! {
         NODE_HOST_STILL_MOUNTED = "KHA4209",
             "A file system is still mounted in a directory that a reset deletes. The node is stopped, and no file was deleted.",
             "Stop what uses the mount, unmount it, and run `khactl reset` again. `--force` does not skip this check.";
-        NODE_HOST_LOOPBACK_RESOLVER = "KHA4210",
-            "The file from which Pods take their name servers names a loopback address. CoreDNS would forward to itself, and exit.",
-            "Set `resolvConf` in `spec.addons.kubelet.config` to a file that names the upstream servers on every node.";
+        NODE_HOST_RESOLVER = "KHA4210",
+            "The file from which Pods take their name servers names a loopback address, or no server at all. CoreDNS would exit.",
+            "Name the upstream servers in that file, or set `resolvConf` in `spec.addons.kubelet.config` to one that does on every node. A site without DNS can name its gateway.";
         NODE_HOST_SANDBOXES_FAIL = "KHA4211",
             "For at least 15 s, every attempt to start a Pod's sandbox on the node has failed.",
             "Follow the advice for the reported cause. `khactl logs containerd` on the node shows the error.";

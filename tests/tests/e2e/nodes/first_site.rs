@@ -63,6 +63,8 @@ fn long_unsuitable_hosts_are_refused_and_warnings_stay_in_the_status() {
         assert!(joined.to_string().contains(code), "{code}: {joined}");
         await_finding(&cluster, code, words);
     }
+    cluster.sh("n1", ": >/etc/resolv.conf");
+    await_finding(&cluster, "KHA4210", "no name server");
     resolve_with("n1", "10.77.0.200");
     addresses("n1", "del", &SECOND_NETWORKS[..1]);
     await_no_finding(&cluster, "KHA4210");

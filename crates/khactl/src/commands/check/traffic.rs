@@ -146,7 +146,7 @@ async fn resolve(session: &Session, from: &Pod) -> Result<(), Fault> {
     let (node, answer) = (&from.node, answer.trim_start_matches([';', '*', ' ']));
     let cause = format!("a Pod on {node} cannot resolve a Service's name: {answer}");
     let mut advisories = session.cluster.status.advisories.iter();
-    if let Some(found) = advisories.find(|found| found.code == codes::NODE_HOST_LOOPBACK_RESOLVER) {
+    if let Some(found) = advisories.find(|found| found.code == codes::NODE_HOST_RESOLVER) {
         let cause = format!("{cause}; on {}, {}", found.host, found.text);
         return Err(Fault::new(codes::CHECK_DNS_FAILED, cause, &found.advice));
     }
