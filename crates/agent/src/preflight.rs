@@ -15,6 +15,7 @@ pub(crate) mod node;
 mod options;
 mod paths;
 pub(crate) mod ranges;
+mod resources;
 pub(crate) mod rollout;
 mod scheduling_delay;
 pub(crate) mod sites;
@@ -22,19 +23,17 @@ pub(crate) mod spec_files;
 mod vip;
 pub(crate) mod vip_change;
 
-use khactl_errors::{chain, codes};
+use khactl_errors::codes;
 use khactl_host::bundle::host_arch;
 use khactl_host::network;
-use khactl_host::ports::{self, Protocol};
 use khactl_model::spec::{
-    AddressPrefix, ClusterSpec, Code, HostFactsForSpec, InterfaceFacts, KnownNetworks,
-    KubernetesVersion, Mode, Problem, SpecProblems, ValidSpec, check_on_host, check_on_witness,
-    complete_version,
+    AddressPrefix, ClusterSpec, HostFactsForSpec, InterfaceFacts, KnownNetworks, KubernetesVersion,
+    Mode, Problem, SpecProblems, ValidSpec, check_on_host, check_on_witness, complete_version,
 };
 use khactl_model::state::{ClusterState, Role};
 use khactl_plan::Delay;
 use khactl_proto::v1::{AdmitResponse, Finding, finding::Level};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 
 use crate::config::sibling_binary;
 use crate::error::AgentError;
@@ -42,11 +41,7 @@ use crate::state::agent::Agent;
 
 pub(crate) use options::Options;
 pub(crate) use paths::{explain_stall, lease_silent_ms, probe_from_here as paths_from};
-
-/// The minimum free space for the store, etcd and the logs.
-const DISK_MIN: u64 = 512 << 20;
-/// Less free space than this causes a warning.
-const DISK_RECOMMENDED: u64 = 4 << 30;
+use resources::Ports;
 
 /// This host's own address.
 ///
@@ -61,17 +56,6 @@ pub(crate) fn own_address(agent: &Agent, context: &str) -> Result<IpAddr, AgentE
             "set advertiseAddress in /etc/khactl/khad.yaml, then run `systemctl restart khad`",
         )
     })
-}
-
-/// Which ports must be free.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ports {
-    /// The ports of the agent and of every component that it may run.
-    All,
-    /// Only the agent's ports, because the cluster's components are not known yet.
-    AgentOnly,
-    /// All ports except the one that the agent already listens on.
-    ExceptAgent,
 }
 
 /// How this host comes to its cluster.
@@ -209,10 +193,7 @@ pub(crate) async fn refuse_without_spec(agent: &Agent, context: &str) -> Result<
         address_conflict::finding(agent.config.advertise_address),
     );
     findings.extend(conflict);
-    let prevents_contact = |one: &Finding| {
-        one.level() == Level::Blocking && matches!(one.check.as_str(), "address" | "ports" | "disk")
-    };
-    if findings.iter().any(prevents_contact) {
+    if findings.iter().any(resources::prevents_contact) {
         refuse(findings, context)
     } else {
         Ok(())
@@ -369,18 +350,8 @@ async fn check(
     witness: bool,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let is_member = agent.member().is_some();
     findings.extend(host::quick_checks(agent, spec).await);
-    findings.push(address(agent));
-    findings.extend(disk(agent));
-    if is_member {
-        findings.push(passed(
-            "ports",
-            "this host is a member, so its own components use the ports",
-        ));
-    } else {
-        findings.extend(free_ports(agent, spec, ports).await);
-    }
+    findings.extend(resources::findings(agent, spec, ports).await);
     if let Some(spec) = spec {
         findings.extend(on_host(agent, spec, file, witness));
         findings.extend(spec.warnings().iter().map(|warning| Finding {
@@ -431,135 +402,6 @@ fn blocking(check: &str, code: &str, finding: impl Into<String>, cure: &str) -> 
     }
 }
 
-fn address(agent: &Agent) -> Finding {
-    let Some(address) = agent.config.advertise_address else {
-        return blocking(
-            "address",
-            codes::NO_DEFAULT_ROUTE,
-            "cannot determine this host's address: it has no default route",
-            "set advertiseAddress in /etc/khactl/khad.yaml, then run `systemctl restart khad`",
-        );
-    };
-    let interfaces = match network::interfaces() {
-        Ok(interfaces) => interfaces,
-        Err(error) => {
-            return blocking(
-                "address",
-                codes::ADDRESS_NOT_ON_HOST,
-                chain(&error),
-                "run khad as root",
-            );
-        }
-    };
-    match network::interface_of(&interfaces, address) {
-        Some((interface, prefix)) => passed(
-            "address",
-            format!("{address}/{prefix} on {}", interface.name),
-        ),
-        None => blocking(
-            "address",
-            codes::ADDRESS_NOT_ON_HOST,
-            format!("no interface of this host has {address}"),
-            "set advertiseAddress in /etc/khactl/khad.yaml to an address of this host, then run `systemctl restart khad`",
-        ),
-    }
-}
-
-fn disk(agent: &Agent) -> Vec<Finding> {
-    match network::disk_space(&agent.config.data_dir) {
-        Ok(space) if space.free < DISK_MIN => vec![blocking(
-            "disk",
-            codes::DATA_DISK_FULL,
-            format!(
-                "{} has {} MiB free, and {} MiB are needed",
-                agent.config.data_dir.display(),
-                space.free >> 20,
-                DISK_MIN >> 20
-            ),
-            "free disk space there, or set dataDir in /etc/khactl/khad.yaml and restart khad",
-        )],
-        Ok(space) if space.free < DISK_RECOMMENDED => vec![Finding {
-            level: Level::Warning.into(),
-            check: "disk".into(),
-            finding: format!("only {} MiB are free for data", space.free >> 20),
-            cure: "provide several GiB: etcd alone can grow to 2 GiB".into(),
-            code: codes::DATA_DISK_LOW.into(),
-        }],
-        Ok(space) => vec![passed("disk", format!("{} GiB free", space.free >> 30))],
-        Err(error) => vec![blocking(
-            "disk",
-            codes::DATA_DISK_FULL,
-            chain(&error),
-            "check that the directory is readable",
-        )],
-    }
-}
-
-async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Vec<Finding> {
-    let Some(own) = agent.config.advertise_address else {
-        return Vec::new();
-    };
-    let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let mut wanted = Vec::new();
-    if which != Ports::ExceptAgent {
-        wanted.push((Protocol::Tcp, own, khactl_model::AGENT_PORT, "khad"));
-    }
-    wanted.push((Protocol::Udp, own, khactl_model::AGENT_PORT, "khavip"));
-    let managed = spec.is_none_or(|s| s.control_plane.mode == Mode::Managed);
-    let balancer = spec.map_or(6443, |s| s.balancer.port);
-    if which != Ports::AgentOnly {
-        wanted.push((Protocol::Tcp, loopback, balancer, "the balancer"));
-    }
-    if managed && which != Ports::AgentOnly {
-        let api = spec.map_or(6443, |s| s.control_plane.api_server.port);
-        wanted.extend([
-            (Protocol::Tcp, own, api, "kube-apiserver"),
-            (Protocol::Tcp, own, 2379, "etcd"),
-            (Protocol::Tcp, own, 2380, "etcd"),
-            (Protocol::Tcp, loopback, 2379, "etcd"),
-            (Protocol::Tcp, loopback, 2381, "etcd"),
-            (Protocol::Tcp, loopback, 10257, "kube-controller-manager"),
-            (Protocol::Tcp, loopback, 10259, "kube-scheduler"),
-        ]);
-    }
-    let mut findings = Vec::new();
-    for (protocol, address, port, component) in wanted {
-        let at = SocketAddr::new(address, port);
-        match ports::holder(protocol, at).await {
-            Ok(None) => {}
-            Ok(Some(holder))
-                if !managed && port == balancer && holder.address.ip().is_unspecified() =>
-            {
-                findings.push(blocking(
-                    "ports",
-                    &Code::PortTaken.to_string(),
-                    format!(
-                        "port {port} is needed for {component}, but {holder} listens on it on all addresses, including the VIP"
-                    ),
-                    "if that is the API server (kubeadm's default), use a different port for the balancer: balancer.port: \
-                     8443",
-                ));
-            }
-            Ok(Some(holder)) => findings.push(blocking(
-                "ports",
-                codes::PORT_IN_USE,
-                format!("port {port} is needed for {component}, but is in use by {holder}"),
-                "stop that process, or move it to another port",
-            )),
-            Err(error) => findings.push(blocking(
-                "ports",
-                codes::PORT_IN_USE,
-                chain(&error),
-                "run khad as root",
-            )),
-        }
-    }
-    if findings.is_empty() {
-        findings.push(passed("ports", "all required ports are free"));
-    }
-    findings
-}
-
 fn interface_facts() -> Vec<InterfaceFacts> {
     network::interfaces()
         .unwrap_or_default()
@@ -588,7 +430,7 @@ fn on_host(agent: &Agent, spec: &ValidSpec, file: &str, witness: bool) -> Vec<Fi
         &HostFactsForSpec {
             interfaces,
             own_address: agent.config.advertise_address,
-            // `free_ports` checks the ports, and also names the processes that hold them.
+            // `resources` checks the ports, and also names the processes that hold them.
             listeners: Vec::new(),
         },
     );

@@ -50,7 +50,7 @@ pub(super) async fn finding(own: Option<IpAddr>) -> Option<Finding> {
         .await
         .filter(|others| !others.is_empty())?;
     Some(blocking(
-        "address",
+        super::resources::ADDRESS,
         codes::ADDRESS_CONFLICT,
         format!(
             "another machine also uses this host's address {address}: {}",
