@@ -112,11 +112,11 @@ async fn apply(
     finalized.map_err(after_first_step)
 }
 
-/// The agent's advice knows only the second step of `--finalize`.
+/// Adds what the first step of `--finalize` has done, because the agent's advice knows only the second.
 fn after_first_step(mut failure: Failure) -> Failure {
-    failure.advice = failure.advice.replace(
-        "nothing was changed",
-        "the new binaries are already running, so then run `khactl upgrade finalize`",
+    failure.advice = format!(
+        "{}; the new binaries are already running, and `khactl upgrade finalize` completes the upgrade",
+        failure.advice.trim_end_matches("; nothing was changed")
     );
     failure
 }
@@ -257,16 +257,12 @@ mod tests {
 
     #[test]
     fn a_refused_second_step_does_not_deny_the_first() {
-        let refusal = Failure::new(
-            "KHA2704",
-            CONTEXT,
-            "cp2 is degraded",
-            "fix that first; nothing was changed",
-        );
-        let advice = after_first_step(refusal).advice;
-        assert!(
-            advice.ends_with("run `khactl upgrade finalize`"),
-            "{advice}"
-        );
+        for advice in ["fix that first; nothing was changed", "fix that first"] {
+            let refusal = Failure::new("KHA2704", CONTEXT, "cp2 is degraded", advice);
+            assert_eq!(
+                after_first_step(refusal).advice,
+                "fix that first; the new binaries are already running, and `khactl upgrade finalize` completes the upgrade"
+            );
+        }
     }
 }
