@@ -23,6 +23,8 @@ pub(super) const READY_WITHIN_MS: u64 = 300_000;
 const VERIFY_MS: u64 = 5_000;
 /// The longest wait for the balancers. One that is unreachable costs its clients only a repeated connection attempt.
 const DRAIN_MS: u64 = 3_000;
+/// A turn that has taken this long no longer waits for a balancer that disagrees with the API server's readiness probe.
+const READMIT_MS: u64 = 60_000;
 
 /// What an operation does when a turn cannot continue.
 #[derive(Debug, Clone, Copy)]
@@ -165,7 +167,24 @@ fn verify(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> Step {
         );
         return Step::Wait(cause, Some(cx.now_ms + VERIFY_MS - young.ran_ms));
     }
-    operation.complete(cx, host)
+    not_readmitted(cx, host, report).unwrap_or_else(|| operation.complete(cx, host))
+}
+
+/// Waits for the host's balancer, which needs several successful checks of an API server that is ready again. Until then, a cluster
+/// whose other API servers are down or drained refuses its clients.
+fn not_readmitted(cx: &ClusterCx<'_>, host: &Host, report: &HostReport) -> Option<Step> {
+    let until_ms = cx.turn_since_ms? + READMIT_MS;
+    let vip = report.vip.as_ref()?;
+    let is_left_out =
+        vip.backends.contains(&(host.name.clone(), false)) && !vip.busy.contains(&host.name);
+    let server = cx.component(host.id, ComponentName::KubeApiserver)?;
+    (is_left_out && is_healthy(server) && cx.now_ms < until_ms).then(|| {
+        let cause = format!(
+            "kube-apiserver of {} is ready; waiting until the balancer uses it",
+            host.name
+        );
+        Step::Wait(cause, Some(until_ms))
+    })
 }
 
 /// How long the host has had for its work. khavip's age stands for the host's uptime, so time switched off does not count.

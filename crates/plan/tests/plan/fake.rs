@@ -93,6 +93,8 @@ pub(crate) struct FakeCluster {
     leader_since_ms: u64,
     fence_since_ms: Option<u64>,
     turn_since_ms: Option<u64>,
+    /// The hosts whose API server fails the balancers' checks, although it is ready.
+    pub failing_backends: BTreeSet<String>,
 }
 
 impl std::fmt::Debug for FakeCluster {
@@ -181,6 +183,7 @@ impl FakeCluster {
             leader_since_ms: 0,
             fence_since_ms: None,
             turn_since_ms: None,
+            failing_backends: BTreeSet::new(),
         };
         cluster.propose(Command::CreateCluster(CreateCluster {
             id: "00112233445566778899aabbccddeeff".to_owned(),
@@ -498,7 +501,8 @@ impl FakeCluster {
                 facts.vip = None;
             } else if let Some(vip) = &mut facts.vip {
                 vip.fence = vip.epoch;
-                vip.backends = serving.iter().map(|name| (name.clone(), true)).collect();
+                let judge = |name: &String| (name.clone(), !self.failing_backends.contains(name));
+                vip.backends = serving.iter().map(judge).collect();
             } else {
                 facts.vip = Some(silent_vip());
             }

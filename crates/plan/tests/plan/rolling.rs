@@ -230,6 +230,39 @@ fn a_host_is_updated_once_all_balancers_have_drained_it() {
     assert_eq!(cluster.plan_cluster().status, Status::Ready);
 }
 
+/// A cluster whose balancers never find cp1's API server healthy, 20 s into cp1's turn.
+fn left_out_by_the_balancers() -> FakeCluster {
+    let mut cluster = three();
+    change(&mut cluster, "v: '4'");
+    cluster.failing_backends.insert("cp1".to_owned());
+    for _ in 0..40 {
+        round(&mut cluster);
+    }
+    assert_eq!(cluster.state.arguments.in_turn(), Some(1));
+    let why = cluster.plan_cluster().status.why().to_owned();
+    assert!(why.contains("until the balancer uses it"), "{why}");
+    cluster
+}
+
+#[test]
+fn a_turn_ends_once_the_balancer_uses_the_api_server_again() {
+    let mut cluster = left_out_by_the_balancers();
+    cluster.failing_backends.clear();
+    for _ in 0..2 {
+        round(&mut cluster);
+    }
+    assert_ne!(cluster.state.arguments.in_turn(), Some(1));
+}
+
+#[test]
+fn a_balancer_that_misjudges_a_ready_api_server_delays_its_turn_only_for_a_minute() {
+    let mut cluster = left_out_by_the_balancers();
+    for _ in 0..90 {
+        round(&mut cluster);
+    }
+    assert_ne!(cluster.state.arguments.in_turn(), Some(1));
+}
+
 #[test]
 fn a_host_lost_during_a_drain_blocks_the_update() {
     let mut cluster = three();
