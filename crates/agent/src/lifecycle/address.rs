@@ -132,7 +132,9 @@ async fn record(agent: &Agent, cluster: &Cluster) -> Result<(), AgentError> {
     if is_recorded() {
         return Ok(());
     }
-    if cluster.raft.is_leader() {
+    // A leader that has handed over sends nothing, and cannot hear from its successor at the old address. It remains the leader in
+    // its own Raft state, so only a quorum's recent answer counts.
+    if cluster.raft_view().leading {
         return accept(cluster, &cluster.record.host_name, address).await;
     }
     // The leader cannot reach this host yet, so this host does not know who leads.

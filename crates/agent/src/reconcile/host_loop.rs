@@ -434,7 +434,7 @@ impl HostLoop {
         let mut peers = health.observations.keys().copied();
         let id = peers.find(|id| !health.carries(cluster.record.host_id, *id, Traffic::Agents))?;
         let address = cluster.state().host_by_id(id).map(Host::agent_address);
-        address.filter(|_| !cluster.raft.is_leader())
+        address.filter(|_| !cluster.raft_view().leading)
     }
 
     /// Repeats the report once if the receiver names another host as the leader.

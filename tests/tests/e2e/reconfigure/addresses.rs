@@ -4,6 +4,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use khactl_lab::Signal;
 use khactl_lab::oracle::Oracle;
 use khactl_tests::{Cluster, LONG, SOON, until};
 
@@ -76,7 +77,13 @@ pub(crate) fn the_vip_and_the_names_change_without_a_restart(cluster: &Cluster, 
 pub(crate) fn the_leader_moves(cluster: &Cluster) {
     cluster.step("the leader gets another address while its components run");
     cluster.khactl("cp1", &["leader", "transfer", "cp3"]).ok();
+    // The host announces its new address only when these have stopped, which now takes four seconds.
+    for component in ["etcd", "kube-apiserver"] {
+        assert_eq!(cluster.host("cp3").signal(component, Signal::STOP), 1);
+    }
     renumber(cluster, "cp3", "10.77.0.13", "10.77.0.23");
+    // An automatic handover can do the same. It gets no answer, because the successor cannot reach this host.
+    let _handover = cluster.start("cp3", "khactl", &["leader", "transfer", "cp1"]);
     await_moved(cluster, "cp3", "10.77.0.23");
     cluster.await_ready(3);
 

@@ -57,7 +57,7 @@ pub(super) async fn run(agent: &Agent, member: &Member) {
                 .next_leader(state, Traffic::Agents, own_id)
                 .filter(|_| member.cluster.raft.is_leader())
         },
-        |to, _| async move { step_down::agents(member, to.id).await.map(|()| true) },
+        |to, _| step_down::agents(member, to.id),
     );
     tokio::join!(vip, etcd, agents);
 }

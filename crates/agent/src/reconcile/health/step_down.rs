@@ -130,11 +130,12 @@ pub(super) async fn etcd_because(
     }
 }
 
-/// Ends this host's leadership of the agents, in favor of `successor_id` if possible.
-pub(super) async fn agents(member: &Member, successor_id: u64) -> Result<(), String> {
+/// Ends this host's leadership of the agents, in favor of `successor_id` if possible. Returns whether this host still had it.
+pub(super) async fn agents(member: &Member, successor_id: u64) -> Result<bool, String> {
     let (raft, own_id) = (&member.cluster.raft, member.cluster.record.host_id);
     let failed = match timeout(RAFT_TRANSFER, raft.transfer_leader(successor_id)).await {
-        Ok(Ok(()) | Err(Error::NotLeader { .. })) => return Ok(()),
+        Ok(Ok(())) => return Ok(true),
+        Ok(Err(Error::NotLeader { .. })) => return Ok(false),
         Ok(Err(error @ (Error::ChangeInProgress | Error::UnknownMember { .. }))) => {
             return Err(chain(&error));
         }
@@ -153,7 +154,7 @@ pub(super) async fn agents(member: &Member, successor_id: u64) -> Result<(), Str
         "the leadership was not transferred; sending no heartbeats until another host leads"
     );
     if raft.fall_silent(SILENCE_MAX).await {
-        Ok(())
+        Ok(true)
     } else {
         Err(failed)
     }
