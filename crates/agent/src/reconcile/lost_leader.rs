@@ -2,6 +2,7 @@
 //! end the writes that wait for the old one.
 
 mod election;
+mod own_stall;
 mod writes;
 
 use khactl_host::process::PeerSockets;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use self::election::Election;
 use crate::state::agent::Agent;
 use crate::state::member::Member;
+use crate::state::views::EtcdView;
 use crate::time;
 
 /// How often the leader is measured during an incident, and for how long. After that, etcd has failed the lost writes itself.
@@ -68,6 +70,13 @@ async fn follow_etcd(agent: &Agent, member: &Member) {
     loop {
         let named = views.borrow_and_update().leader();
         let state = member.cluster.state();
+        let own = member.cluster.host();
+        if let Some(own) = own.filter(|own| Some(own.etcd.member_id) == named)
+            && let Some(timing) = timing(member, Traffic::Etcd)
+        {
+            own_stall::follow(agent, member, &own, timing).await;
+            continue;
+        }
         let mut others = state
             .hosts
             .values()
@@ -87,12 +96,29 @@ async fn follow_etcd(agent: &Agent, member: &Member) {
             sockets: None,
             heard_ms: None,
         };
-        tokio::select! {
-            () = leader.await_silence() => {}
-            () = async { drop(views.wait_for(|view| view.leader() != named).await) } => {}
+        // A leader that is heard again stays known, or its loss right after a stall would go unnoticed.
+        loop {
+            tokio::select! {
+                () = leader.await_silence() => {}
+                () = async { drop(views.wait_for(|view| view.leader() != named).await) } => {}
+            }
+            if leader.handle_incident().await != Outcome::HeardAgain {
+                break;
+            }
         }
-        leader.handle_incident().await;
     }
+}
+
+/// How an incident has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    HeardAgain,
+    /// This host's member names another leader, or the same one in a later term. `seen_lost` says whether the former one was seen lost before that.
+    Replaced {
+        seen_lost: bool,
+    },
+    /// The time is up, or this host's member has restarted.
+    Unknown,
 }
 
 /// Another host, which this host's etcd member names as its leader.
@@ -117,7 +143,8 @@ impl EtcdLeader<'_> {
         if search && silent_ms.is_none_or(|ms| ms >= suspect_ms) {
             let (pid, process) = self.agent.processes.descriptor(ComponentName::Etcd)?;
             self.pid = self.pid.filter(|_| self.heard_ms.is_some()).or(Some(pid));
-            let found = PeerSockets::find(pid, process, self.host.address).await;
+            let found =
+                PeerSockets::find(pid, process, self.host.address, |idle| idle.received_ms).await;
             silent_ms = self.sockets.insert(found).silent_ms(recent_ms);
         }
         silent_ms
@@ -138,9 +165,9 @@ impl EtcdLeader<'_> {
         }
     }
 
-    async fn handle_incident(&mut self) {
+    async fn handle_incident(&mut self) -> Outcome {
         let Some(heard_ms) = self.heard_ms else {
-            return;
+            return Outcome::Unknown;
         };
         let election = Election::begin(self.member, Traffic::Etcd, self.host, self.timing);
         let outcome = tokio::select! {
@@ -148,7 +175,7 @@ impl EtcdLeader<'_> {
             never = election.run() => match never {},
         };
         drop(election);
-        if let Some(seen_lost) = outcome {
+        if let Outcome::Replaced { seen_lost } = outcome {
             writes::end(
                 self.agent,
                 self.member,
@@ -159,36 +186,41 @@ impl EtcdLeader<'_> {
             )
             .await;
         }
+        outcome
     }
 
-    /// Returns whether the leader was seen lost before the member named another one. `None` if the member names no other.
-    async fn await_successor(&mut self, election: &Election<'_>, heard_ms: u64) -> Option<bool> {
+    async fn await_successor(&mut self, election: &Election<'_>, heard_ms: u64) -> Outcome {
         let mut views = self.member.views.etcd.subscribe();
+        let term = |view: &EtcdView| view.status.as_ref().map(|status| status.term);
+        let former_term = term(&views.borrow());
         let (mut seen_lost, mut was_disconnected) = (false, false);
         while time::boot_ms() < heard_ms + INCIDENT_MS {
             // The silence is measured first, so that it counts only if the member had no new leader afterward.
             let silent_ms = self.silent_ms(false).await;
             views.mark_unchanged();
             self.member.wakeups.etcd.notify_one();
-            views.changed().await.ok()?;
-            let named = views.borrow().leader();
-            if etcd_pid(self.agent) != self.pid {
-                return None;
+            if views.changed().await.is_err() || etcd_pid(self.agent) != self.pid {
+                return Outcome::Unknown;
             }
-            if named.is_some_and(|id| id != self.host.etcd.member_id) {
-                return Some(seen_lost);
+            let named = views.borrow().leader();
+            // A member that has restarted can be its own successor, and has lost the same writes.
+            let is_new_term = former_term.is_some() && term(&views.borrow()) > former_term;
+            if named.is_some_and(|id| id != self.host.etcd.member_id || is_new_term) {
+                return Outcome::Replaced { seen_lost };
             }
             // A member that has restarted sends data again, but no longer leads.
             was_disconnected |= silent_ms.is_none();
             seen_lost |= silent_ms.is_none_or(|ms| ms >= self.timing.lost_ms());
-            let silent_ms = self.silent_ms(false).await.unwrap_or_default();
-            if named.is_some() && !was_disconnected && silent_ms < self.timing.suspect_ms() {
-                return None;
+            let silent_ms = self.silent_ms(false).await;
+            let recent_ms = silent_ms.filter(|ms| *ms < self.timing.suspect_ms());
+            if let Some(ms) = recent_ms.filter(|_| named.is_some() && !was_disconnected) {
+                self.heard_ms = Some(time::boot_ms().saturating_sub(ms));
+                return Outcome::HeardAgain;
             }
-            election.note_silence(silent_ms);
+            election.note_silence(silent_ms.unwrap_or_default());
             time::pause(INCIDENT_POLL).await;
         }
-        None
+        Outcome::Unknown
     }
 }
 

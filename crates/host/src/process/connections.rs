@@ -44,39 +44,50 @@ fn connection(process: &OwnedFd, number: RawFd, peer: IpAddr) -> Option<(TcpStre
     tcp::idle(&socket).ok().map(|idle| (socket, idle))
 }
 
+fn inode(socket: &TcpStream) -> Option<u64> {
+    rustix::fs::fstat(socket).ok().map(|status| status.st_ino)
+}
+
 /// The connections of a process to one address. It keeps only their descriptor numbers, so the process can still close them.
 #[derive(Debug)]
 pub struct PeerSockets {
     process: OwnedFd,
     peer: IpAddr,
-    /// The one that last received data comes first.
-    numbers: Vec<RawFd>,
+    idle_ms: fn(Idle) -> u32,
+    /// Each one's descriptor number and inode, because a later connection can get the same number. The one that last carried data
+    /// comes first.
+    sockets: Vec<(RawFd, u64)>,
 }
 
 impl PeerSockets {
-    /// Examines every socket of the process, given its PID and its pidfd.
-    pub async fn find(pid: u32, process: OwnedFd, peer: IpAddr) -> Self {
+    /// Examines every socket of the process, given its PID and its pidfd. `idle_ms` selects the direction whose silence counts.
+    pub async fn find(pid: u32, process: OwnedFd, peer: IpAddr, idle_ms: fn(Idle) -> u32) -> Self {
         offload(move || {
-            let silence =
-                |number| Some((connection(&process, number, peer)?.1.received_ms, number));
+            let silence = |number| {
+                let (socket, idle) = connection(&process, number, peer)?;
+                Some((idle_ms(idle), (number, inode(&socket)?)))
+            };
             let mut found: Vec<_> = descriptors(pid).filter_map(silence).collect();
             found.sort_unstable();
-            let numbers = found.into_iter().map(|(_, number)| number).collect();
+            let sockets = found.into_iter().map(|(_, socket)| socket).collect();
             Self {
                 process,
                 peer,
-                numbers,
+                idle_ms,
+                sockets,
             }
         })
         .await
     }
 
-    /// For how long none of them has received data; `None` if all are closed. It stops at the first one below `recent_ms`.
+    /// For how long none of them has carried data; `None` if all are closed. It stops at the first one below `recent_ms`.
     pub fn silent_ms(&self, recent_ms: u64) -> Option<u64> {
         let mut least = None::<u64>;
-        for number in &self.numbers {
-            if let Some((_, idle)) = connection(&self.process, *number, self.peer) {
-                let silent_ms = u64::from(idle.received_ms);
+        for &(number, known) in &self.sockets {
+            if let Some((socket, idle)) = connection(&self.process, number, self.peer)
+                && inode(&socket) == Some(known)
+            {
+                let silent_ms = u64::from((self.idle_ms)(idle));
                 least = Some(least.map_or(silent_ms, |least| least.min(silent_ms)));
                 if silent_ms < recent_ms {
                     break;
@@ -115,6 +126,19 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_new_connection_with_the_same_descriptor_is_not_taken_for_a_closed_one() {
+        let listener = TcpListener::bind("127.0.0.77:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut first = OwnedFd::from(TcpStream::connect(address).unwrap());
+        let pid = std::process::id();
+        let process = PidFd::open(pid).unwrap().descriptor().unwrap();
+        let sockets = PeerSockets::find(pid, process, address.ip(), |idle| idle.sent_ms).await;
+        assert!(sockets.silent_ms(0).is_some());
+        rustix::io::dup2(TcpStream::connect(address).unwrap(), &mut first).unwrap();
+        assert_eq!(sockets.silent_ms(0), None);
+    }
 
     #[test]
     fn only_the_clients_of_that_port_are_disconnected() {

@@ -1,5 +1,5 @@
-//! Ends the writes that this host's etcd member has forwarded to a lost leader, as soon as it knows a new one
-//! (`khactl_plan::failover::lost_writes`).
+//! Ends the writes that this host's etcd member has forwarded to a lost leader, or has accepted as that leader, as soon as it knows a
+//! new one (`khactl_plan::failover::lost_writes`).
 
 use khactl_host::metrics;
 use khactl_host::process::peer_connections;
@@ -19,7 +19,7 @@ use crate::time;
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// `heard_ms` is when the member last heard from `former` before the election, on CLOCK_BOOTTIME.
+/// `heard_ms` is when the member last heard from `former`, or last sent as `former`, before the election, on CLOCK_BOOTTIME.
 pub(super) async fn end(
     agent: &Agent,
     member: &Member,
