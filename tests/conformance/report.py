@@ -28,7 +28,7 @@ class Verdict(StrEnum):
 @dataclass(frozen=True)
 class ExpectedFailure:
     test: str
-    message: str
+    message: str | list[str]
     reason: str
     intermittent: bool = False
 
@@ -109,7 +109,10 @@ def verdict_of(test: str, results: Results, expected: Expectations) -> tuple[Ver
         if listed and not listed.intermittent:
             return Verdict.UNEXPECTED_PASS, "Remove it from expected-failures.toml."
         return Verdict.PASSED, ""
-    if listed and listed.message in one_line(failure):
+    messages = listed.message if listed else []
+    if isinstance(messages, str):
+        messages = [messages]
+    if listed and any(message in one_line(failure) for message in messages):
         return Verdict.EXPECTED_FAILURE, listed.reason
     return Verdict.UNEXPECTED_FAILURE, re.sub(r"\S*/k8s.io/kubernetes/", "", failure)[:600]
 
