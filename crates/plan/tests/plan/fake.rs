@@ -501,8 +501,8 @@ impl FakeCluster {
                 facts.vip = None;
             } else if let Some(vip) = &mut facts.vip {
                 vip.fence = vip.epoch;
-                let judge = |name: &String| (name.clone(), !self.failing_backends.contains(name));
-                vip.backends = serving.iter().map(judge).collect();
+                let health = |name: &String| (name.clone(), !self.failing_backends.contains(name));
+                vip.backends = serving.iter().map(health).collect();
             } else {
                 facts.vip = Some(silent_vip());
             }

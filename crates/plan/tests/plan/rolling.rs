@@ -255,7 +255,7 @@ fn a_turn_ends_once_the_balancer_uses_the_api_server_again() {
 }
 
 #[test]
-fn a_balancer_that_misjudges_a_ready_api_server_delays_its_turn_only_for_a_minute() {
+fn a_balancer_that_rejects_a_ready_api_server_delays_its_turn_only_for_a_minute() {
     let mut cluster = left_out_by_the_balancers();
     for _ in 0..90 {
         round(&mut cluster);
