@@ -356,7 +356,13 @@ fn cause(host: &Seen<'_>, others: &[Seen<'_>], links: &Links) -> Option<Finding<
     let has_good_links = others
         .iter()
         .all(|other| link_of(links, host, other).is_none());
-    let api = slowness(host, others, |found| found.api, (API_US, FACTOR))
+    // A server that has just started is fast because the others still have its clients.
+    let comparable = |found: &Observation| {
+        found
+            .api
+            .filter(|_| !found.starting || found.host_id == own.host_id)
+    };
+    let api = slowness(host, others, comparable, (API_US, FACTOR))
         .filter(|found| has_good_links && !host.is_loaded && matches!(found, Slowness::Slow { .. }))
         .map(|slowness| gradual(Cause::ApiServer(slowness), is_excused));
     let local = if is_only_disk {
