@@ -29,12 +29,8 @@ fn may_retry(last: Duration, now: Duration) -> bool {
 pub(crate) struct Backend {
     address: SocketAddr,
     state: Mutex<State>,
-    /// Incremented to reset all connections, each of which watches it.
-    cuts: watch::Sender<u64>,
-    /// The same for the clients that try preferred backends first.
-    local_cuts: watch::Sender<u64>,
-    /// How many of the open connections are theirs.
-    local_open: AtomicU64,
+    /// Its connections, by [`ClientKind`].
+    groups: [Group; 3],
     /// Requests an immediate health check.
     recheck: Notify,
     /// Requests an immediate health check because another backend became unhealthy.
@@ -47,6 +43,23 @@ pub(crate) struct Backend {
     pub(crate) counters: Counters,
 }
 
+/// The kinds of client whose connections can be reset separately.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClientKind {
+    Ordinary,
+    /// It tries preferred backends first.
+    Local,
+    /// It connected while another backend was silent.
+    Displaced,
+}
+
+#[derive(Debug, Default)]
+struct Group {
+    /// Incremented to reset the connections, each of which watches it.
+    cuts: watch::Sender<u64>,
+    open: AtomicU64,
+}
+
 #[derive(Debug)]
 struct State {
     config: BackendConfig,
@@ -56,6 +69,7 @@ struct State {
     cut_off: bool,
     last_reset: Option<LastReset>,
     is_spared: bool,
+    is_burdened: bool,
     suspicion: Suspicion,
     reason: String,
 }
@@ -136,12 +150,11 @@ impl Backend {
                 cut_off: false,
                 last_reset: None,
                 is_spared: false,
+                is_burdened: false,
                 suspicion: Suspicion::default(),
                 reason: "not checked yet".to_owned(),
             }),
-            cuts: watch::Sender::new(0),
-            local_cuts: watch::Sender::new(0),
-            local_open: AtomicU64::new(0),
+            groups: Default::default(),
             recheck: Notify::new(),
             cross_check: Notify::new(),
             connect_latency: LatencyEwma::default(),
@@ -331,28 +344,51 @@ impl Backend {
 
     /// Resets all connections to this backend.
     pub(crate) fn cut(&self) {
-        self.cuts.send_modify(|count| *count += 1);
-        self.local_cuts.send_modify(|count| *count += 1);
+        for group in &self.groups {
+            group.cuts.send_modify(|count| *count += 1);
+        }
     }
 
     /// If this backend is unhealthy, resets the clients that prefer another one.
     pub(crate) fn return_local_clients(&self) {
         let mut state = self.state();
-        let connections = self.local_open.load(Ordering::Relaxed);
         // A stopping server fails its checks without being slow, and sends its clients away itself.
         let keeps = state.cut_off
             || state.config.preferred
             || state.config.draining
             || !state.record.is_busy(true, monotonic());
-        if connections > 0 && state.health.is_unhealthy() && !keeps {
+        if state.health.is_unhealthy() && !keeps {
+            self.cut_group(&mut state, ClientKind::Local, Reset::Crowded);
+        }
+    }
+
+    /// Returns whether the backend has just become burdened and has displaced clients. The caller then returns them.
+    pub(crate) fn becomes_burdened(&self, is_burdened: bool) -> bool {
+        let was_burdened = std::mem::replace(&mut self.state().is_burdened, is_burdened);
+        let displaced = &self.group(ClientKind::Displaced).open;
+        is_burdened && !was_burdened && displaced.load(Ordering::Relaxed) > 0
+    }
+
+    pub(crate) fn return_displaced_clients(&self) {
+        self.cut_group(&mut self.state(), ClientKind::Displaced, Reset::Displaced);
+    }
+
+    fn cut_group(&self, state: &mut State, clients: ClientKind, kind: Reset) {
+        let group = self.group(clients);
+        let connections = group.open.load(Ordering::Relaxed);
+        if connections > 0 {
             state.last_reset = Some(LastReset {
                 at: monotonic(),
-                kind: Reset::Crowded,
+                kind,
                 connections,
                 reason: state.reason.clone(),
             });
-            self.local_cuts.send_modify(|count| *count += 1);
+            group.cuts.send_modify(|count| *count += 1);
         }
+    }
+
+    fn group(&self, clients: ClientKind) -> &Group {
+        &self.groups[clients as usize]
     }
 
     pub(crate) fn status(&self) -> BackendStatus {
@@ -389,22 +425,16 @@ pub(crate) struct Choice {
     pub(crate) backend: Arc<Backend>,
     /// Changes when connections made from this choice must be reset.
     pub(crate) cut: watch::Receiver<u64>,
-    /// The client tries preferred backends first.
-    prefers: bool,
+    kind: ClientKind,
 }
 
 impl Choice {
     /// Call this before reading the backend's state, so that any later reset is seen, even one from another thread.
-    pub(crate) fn of(backend: &Arc<Backend>, prefers: bool) -> Self {
-        let cuts = if prefers {
-            &backend.local_cuts
-        } else {
-            &backend.cuts
-        };
+    pub(crate) fn of(backend: &Arc<Backend>, kind: ClientKind) -> Self {
         Self {
             backend: backend.clone(),
-            cut: cuts.subscribe(),
-            prefers,
+            cut: backend.group(kind).cuts.subscribe(),
+            kind,
         }
     }
 }
@@ -413,17 +443,15 @@ impl Choice {
 #[derive(Debug)]
 pub(crate) struct Open {
     backend: Arc<Backend>,
-    prefers: bool,
+    kind: ClientKind,
 }
 
 impl Open {
     pub(crate) fn count(choice: &Choice) -> Self {
-        let (backend, prefers) = (choice.backend.clone(), choice.prefers);
+        let (backend, kind) = (choice.backend.clone(), choice.kind);
         backend.counters.open.fetch_add(1, Ordering::Relaxed);
-        backend
-            .local_open
-            .fetch_add(prefers.into(), Ordering::Relaxed);
-        Self { backend, prefers }
+        backend.group(kind).open.fetch_add(1, Ordering::Relaxed);
+        Self { backend, kind }
     }
 
     pub(crate) fn backend(&self) -> &Arc<Backend> {
@@ -434,15 +462,48 @@ impl Open {
 impl Drop for Open {
     fn drop(&mut self) {
         self.backend.counters.open.fetch_sub(1, Ordering::Relaxed);
-        self.backend
-            .local_open
-            .fetch_sub(self.prefers.into(), Ordering::Relaxed);
+        let group = self.backend.group(self.kind);
+        group.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wrong_verdict_of_a_burden_resets_only_the_displaced_clients_and_only_once() {
+        let config = BackendConfig {
+            host: "a".to_owned(),
+            address: SocketAddr::from(([127, 0, 0, 1], 6443)),
+            weight: 1,
+            preferred: false,
+            draining: false,
+            evicted: false,
+        };
+        let backend = Arc::new(Backend::new(config, &HealthConfig::default()));
+        let kinds = [
+            ClientKind::Ordinary,
+            ClientKind::Local,
+            ClientKind::Displaced,
+        ];
+        let choices = kinds.map(|kind| Choice::of(&backend, kind));
+        let are_cut = || {
+            choices
+                .each_ref()
+                .map(|choice| choice.cut.has_changed().unwrap())
+        };
+        let _others = [&choices[0], &choices[1]].map(Open::count);
+        assert!(!backend.becomes_burdened(true) && !backend.becomes_burdened(false));
+
+        let _displaced = Open::count(&choices[2]);
+        assert!(backend.becomes_burdened(true));
+        backend.return_displaced_clients();
+        assert_eq!(are_cut(), [false, false, true]);
+        assert!(!backend.becomes_burdened(true));
+        backend.cut();
+        assert_eq!(are_cut(), [true; 3]);
+    }
 
     #[test]
     fn retries_are_rate_limited() {

@@ -9,7 +9,7 @@ use khactl_sys::clock::monotonic;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use crate::backend::{Backend, BackendStatus, Choice};
+use crate::backend::{Backend, BackendStatus, Choice, ClientKind};
 use crate::check_history::Peer;
 use crate::clients::{Client, ClientSet, Clients};
 use crate::config::{BalancerConfig, Limits, Method, Network};
@@ -25,6 +25,8 @@ use crate::task::BalancerTask;
 
 /// For how long the list of spared backends applies without a sign of life from its source.
 const SPARED_FOR: Duration = Duration::from_secs(10);
+/// For how long displaced clients may take to reconnect. Round robin would send many of them back to the backend that they left.
+const LEVELING_FOR: Duration = Duration::from_secs(3);
 
 /// The handle; cheap to clone.
 #[derive(Debug, Clone)]
@@ -75,6 +77,10 @@ struct Current {
     has_nodes: bool,
     /// On CLOCK_MONOTONIC.
     spared_until: Duration,
+    /// Until then, new connections go to the backend that has the fewest. On CLOCK_MONOTONIC.
+    leveling_until: Duration,
+    /// A backend is silent, so new clients count as displaced.
+    is_displacing: bool,
     allowed: Vec<Network>,
     /// The number of connections that the open file limit allows.
     descriptor_capacity: usize,
@@ -251,22 +257,33 @@ impl Shared {
     pub(crate) fn order(&self, client: &Client, history: &RetryHistory) -> Vec<Choice> {
         let mut current = self.current();
         let prefers = current.has_nodes || client.listener.ip().is_loopback();
+        let is_leveling = monotonic() < current.leveling_until;
+        // A client that has just been returned is not moved again, and one that is placed by its address may have no other backend.
+        let may_return = !is_leveling && current.method != Method::SourceHash;
+        let kind = match (prefers, current.is_displacing && may_return) {
+            (true, _) => ClientKind::Local,
+            (false, true) => ClientKind::Displaced,
+            (false, false) => ClientKind::Ordinary,
+        };
+        let method = match current.method {
+            Method::RoundRobin | Method::WeightedRoundRobin if is_leveling => {
+                Method::LeastConnections
+            }
+            method => method,
+        };
         let Current {
-            method,
-            backends,
-            picker,
-            ..
+            backends, picker, ..
         } = &mut *current;
         let mut choices: Vec<Option<Choice>> = backends
             .iter()
-            .map(|backend| Some(Choice::of(backend, prefers)))
+            .map(|backend| Some(Choice::of(backend, kind)))
             .collect();
         let candidates: Vec<Candidate> = backends
             .iter()
             .map(|backend| backend.candidate(prefers))
             .collect();
         let mut order: Vec<Choice> = picker
-            .order(*method, &candidates, client.address.ip())
+            .order(method, &candidates, client.address.ip())
             .into_iter()
             .filter_map(|index| choices[index].take())
             .filter(|choice| !history.has_failed(&choice.backend))
@@ -352,6 +369,8 @@ impl Shared {
                 peer
             };
             let all: Vec<Peer> = backends.iter().map(peer).collect();
+            self.current().is_displacing =
+                (all.iter()).any(|peer| peer.history.displaces_clients(monotonic()));
             let any_available = backends.iter().any(|backend| backend.is_available());
             let spares = monotonic() < self.current().spared_until;
             let has_local = std::iter::zip(&backends, &all)
@@ -367,6 +386,17 @@ impl Shared {
                 let is_crowded = self.config.borrow().crowded.contains(&backend.address());
                 if is_crowded && spares && has_local {
                     backend.return_local_clients();
+                }
+                let is_burdened = self.config.borrow().burdened.contains(&backend.address());
+                let has_recovered_peer = std::iter::zip(&backends, &all).any(|(other, peer)| {
+                    !Arc::ptr_eq(other, backend)
+                        && other.is_available()
+                        && peer.history.has_hung_lately(monotonic())
+                });
+                if backend.becomes_burdened(is_burdened && spares && has_recovered_peer) {
+                    self.clients.note_cut(monotonic());
+                    self.current().leveling_until = monotonic() + LEVELING_FOR;
+                    backend.return_displaced_clients();
                 }
             }
             let any_healthy = backends.iter().any(|backend| backend.is_healthy());

@@ -25,6 +25,12 @@ const ISOLATION_GRACE: Duration = Duration::from_secs(6);
 /// starting denies permitted requests. The limit keeps a wrong check from causing a lasting outage.
 const START_TIME: Duration = Duration::from_secs(20);
 
+/// For how long after its first successful check a backend that has hung may still get no clients.
+const READMISSION_TIME: Duration = Duration::from_secs(3);
+
+/// For how long after its recovery a backend that has hung may get its clients back.
+const RETURN_TIME: Duration = Duration::from_mins(2);
+
 /// What a failed check says about the backend's open connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
@@ -57,6 +63,8 @@ pub enum Reset {
     Evicted,
     /// It is slow, and loses only its loopback clients, which return to the preferred backend.
     Crowded,
+    /// It is busy, and loses only the clients that came while another backend was silent.
+    Displaced,
     /// It is stopping, and has had the time to finish its requests.
     Stopping,
 }
@@ -91,6 +99,8 @@ pub struct CheckHistory {
     busy_at: Option<Duration>,
     /// Since when its host has been reachable.
     reachable_since: Duration,
+    /// Until then, its clients go to other backends because it has hung.
+    displaces_until: Duration,
 }
 
 impl CheckHistory {
@@ -116,6 +126,12 @@ impl CheckHistory {
         if std::mem::replace(&mut self.failure, failure) == Some(Failure::Unreachable) {
             self.reachable_since = now;
         }
+        self.displaces_until = match failure {
+            Some(Failure::Silent | Failure::Busy) if changed => Duration::MAX,
+            Some(Failure::Unreachable) => Duration::ZERO,
+            Some(_) => self.displaces_until,
+            None => self.displaces_until.min(now + READMISSION_TIME),
+        };
         match failure {
             None => (self.shutdown, self.refused_at) = (None, None),
             Some(Failure::Refused) => self.refused_at = Some(now),
@@ -123,6 +139,16 @@ impl CheckHistory {
             Some(Failure::Busy) => self.busy_at = Some(now),
             Some(_) => {}
         }
+    }
+
+    /// Whether its clients go to other backends because it hangs, or has not yet recovered from a hang.
+    pub fn displaces_clients(&self, now: Duration) -> bool {
+        now < self.displaces_until
+    }
+
+    /// Whether it has displaced clients recently enough to get them back.
+    pub fn has_hung_lately(&self, now: Duration) -> bool {
+        !self.displaces_until.is_zero() && now.saturating_sub(self.displaces_until) < RETURN_TIME
     }
 
     /// Whether it has not been ready since it started.
@@ -256,6 +282,35 @@ mod tests {
         assert!(restarted.is_starting(ms(21_249)) && !restarted.is_starting(ms(21_250)));
         restarted.note(ms(3_000), None, false, ms(3_001));
         assert!(!restarted.is_starting(ms(3_002)));
+    }
+
+    #[test]
+    fn a_backend_displaces_clients_from_a_hang_until_it_recovers_or_its_host_is_lost() {
+        let once = record(&[(500, 1_000, Some(Failure::Silent), false)]);
+        assert!(!once.displaces_clients(ms(1_300)));
+        assert!(!failing(Failure::Refused).displaces_clients(ms(1_300)));
+        assert!(!once.has_hung_lately(ms(1_300)));
+        // An overloaded server is already unhealthy when it hangs.
+        let mut overloaded = failing(Failure::Busy);
+        overloaded.note(ms(2_000), Some(Failure::Silent), false, ms(2_500));
+        assert!(overloaded.displaces_clients(ms(60_000)));
+        overloaded.note(ms(60_000), None, false, ms(60_000));
+        assert!(
+            overloaded.has_hung_lately(ms(182_999)) && !overloaded.has_hung_lately(ms(183_000))
+        );
+        for (next, expected) in [
+            (Some(Failure::Refused), [true; 2]),
+            (Some(Failure::Unreachable), [false; 2]),
+            (None, [true, false]),
+        ] {
+            let mut hung = failing(Failure::Silent);
+            hung.note(ms(2_000), next, false, ms(2_000));
+            assert_eq!(
+                [4_999, 5_000].map(|now| hung.displaces_clients(ms(now))),
+                expected,
+                "{next:?}"
+            );
+        }
     }
 
     #[test]

@@ -146,9 +146,9 @@ mod tests {
             evicted: false,
         };
         let backend = Arc::new(Backend::new(config, &HealthConfig::default()));
-        let choice = Choice::of(&backend, false);
+        let choice = Choice::of(&backend, crate::backend::ClientKind::Ordinary);
         backend.cut();
-        let late = Choice::of(&backend, false);
+        let late = Choice::of(&backend, crate::backend::ClientKind::Ordinary);
         assert!(is_cut(choice).await);
         assert!(!is_cut(late).await);
     }

@@ -80,6 +80,9 @@ pub struct Facts {
     /// The hosts whose API server is so slow that this host's own clients may be returned to the local one.
     #[serde(default)]
     pub crowded: BTreeSet<u64>,
+    /// The hosts whose API server loses the clients that it took from a stalled one.
+    #[serde(default)]
+    pub burdened: BTreeSet<u64>,
     /// The operator has paused the automation.
     #[serde(default)]
     pub is_paused: bool,

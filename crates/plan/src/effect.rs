@@ -265,6 +265,9 @@ pub struct Backend {
     /// Failed checks return its loopback clients to the local backend.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crowded: bool,
+    /// It loses the clients that it took from a stalled backend.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub burdened: bool,
 }
 
 /// The balancer's limits on client connections.

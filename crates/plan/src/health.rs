@@ -9,6 +9,7 @@
 mod backends;
 mod clocks;
 mod demand;
+mod displaced;
 mod fault;
 mod findings;
 mod marks;

@@ -336,6 +336,7 @@ mod tests {
                         evicted: false,
                         spared: false,
                         crowded: false,
+                        burdened: false,
                     },
                     v1::VipBackend {
                         host: "cp2".to_owned(),
@@ -345,6 +346,7 @@ mod tests {
                         evicted: false,
                         spared: false,
                         crowded: false,
+                        burdened: false,
                     },
                 ],
                 proxy_protocol: true,

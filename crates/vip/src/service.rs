@@ -297,6 +297,7 @@ pub(crate) fn reset(last: LastReset) -> Option<v1::VipReset> {
         Reset::Stalled => "stalled",
         Reset::Evicted => "evicted",
         Reset::Crowded => "crowded",
+        Reset::Displaced => "displaced",
         Reset::Stopping => return None,
     };
     Some(v1::VipReset {

@@ -10,7 +10,7 @@ use khactl_model::event::AUTOMATION;
 use khactl_sys::clock::boottime;
 use khactl_tests::availability::Load;
 use khactl_tests::{
-    Availability, Baseline, Cluster, Disturbance, MayFail, Overload, now_ms, try_until,
+    Availability, Baseline, Cluster, Disturbance, LONG, MayFail, Overload, now_ms, try_until, until,
 };
 use serde_json::Value;
 
@@ -62,6 +62,49 @@ fn long_interruptions_and_an_overload_restart_nothing_and_a_pause_holds_a_restar
         failures.extend(found.iter().map(|text| format!("{name}: {text}")));
     }
     assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn long_a_hung_server_gets_its_load_back_once() {
+    let cluster = Cluster::boot("e2ereturn", 3);
+    cluster.form_at_once(&cluster.spec());
+    let _overload = Overload::start(&cluster, CPU_PERCENT).unwrap();
+    let overloaded = || {
+        let problems = cluster.status("cp1").unwrap_or_default().problems;
+        let named = problems
+            .into_iter()
+            .find(|found| found.code == OVERLOADED && found.text.contains(Overload::USER));
+        named.map(|found| found.host)
+    };
+    let first = until("a server is overloaded", LONG, overloaded);
+    let began_ms = now_ms();
+    let returns = || {
+        let mut events = cluster.events_since(began_ms);
+        events.retain(|event| event.action == "return-displaced-clients");
+        events
+    };
+
+    cluster.step(&format!("the API server on {first} hangs"));
+    cluster
+        .host(&first)
+        .signal_each(&[API_SERVER], Signal::STOP);
+    let second = until("another server is overloaded", LONG, || {
+        overloaded().filter(|host| *host != first)
+    });
+    let event = until("its clients are returned", LONG, || returns().pop());
+    cluster.step(&format!("{event:?}"));
+    assert!(
+        event.message.ends_with(&second) && event.cause.contains(&first),
+        "{event:?}"
+    );
+    until("the second server recovers", LONG, || {
+        let problems = cluster.status("cp1")?.problems;
+        problems
+            .iter()
+            .all(|found| found.host != second)
+            .then_some(())
+    });
+    assert_eq!(returns().len(), 1, "{:#?}", returns());
 }
 
 fn interruptions(cluster: &Cluster, failures: &mut Vec<String>) -> Result<()> {

@@ -127,6 +127,7 @@ impl Observer {
             confirmed: false,
             spared: BTreeSet::new(),
             crowded: BTreeSet::new(),
+            burdened: BTreeSet::new(),
             is_paused: false,
             fence_orders: BTreeMap::new(),
             unready: BTreeSet::new(),

@@ -158,6 +158,7 @@ async fn resets(member: &Member) {
                 "dead" => Action::ResetDeadBackend,
                 "evicted" => Action::EvictBackend,
                 "crowded" => Action::ReturnLocalClients,
+                "displaced" => Action::ReturnDisplacedClients,
                 _ => Action::ResetStalledBackend,
             };
             let verdict = member

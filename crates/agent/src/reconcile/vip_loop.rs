@@ -256,6 +256,7 @@ impl VipLoop {
             avoided: backends.avoided,
             spared: backends.spared,
             crowded: backends.crowded,
+            burdened: backends.burdened,
             is_paused,
             paused_at_ms: self.paused_at_ms,
             ..Facts::default()

@@ -354,6 +354,7 @@ pub(crate) fn request(
                     evicted: backend.evicted,
                     spared: backend.spared,
                     crowded: backend.crowded,
+                    burdened: backend.burdened,
                 })
                 .collect(),
             proxy_protocol: config.proxy_protocol,

@@ -87,6 +87,8 @@ actions! {
         "Resets the connections to an API server that is impaired or behind a bad link.";
     ReturnLocalClients "return-local-clients" Interrupt Permit Stops None, Limit::Own("once per connection"), Some(event::AUTOMATION),
         "Resets the connections from a host's own components to another host's slow API server, so that they use the local one again.";
+    ReturnDisplacedClients "return-displaced-clients" Interrupt Permit Stops None, Limit::Doubling(120, 1_920), Some(event::AUTOMATION),
+        "Resets the connections that a busy API server took from a stalled one, once that one has recovered.";
     CloseDeadConnection "close-dead-connection" Interrupt NoPermit Continues None, Limit::None, None,
         "Times out a client that sends nothing, and an etcd peer connection that is not acknowledged.";
     EndLostWrites "end-lost-writes" Interrupt Permit Continues None, Limit::Every(1), Some(event::AUTOMATION),

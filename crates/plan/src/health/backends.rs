@@ -9,6 +9,7 @@ use khactl_model::state::{ClusterState, Host, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::demand::{cpu_wait_ms, figures, is_busy, is_loaded, is_slow, shares_load};
+use super::displaced::Displaced;
 use super::report::host_text;
 use super::{Cause, Health, Slowness};
 
@@ -33,6 +34,8 @@ pub struct Treatment {
     pub spared: BTreeSet<u64>,
     /// The host's own clients leave these for its own API server.
     pub crowded: BTreeSet<u64>,
+    /// These lose the clients that they took from a stalled server.
+    pub burdened: BTreeSet<u64>,
 }
 
 /// The inputs of the decision.
@@ -65,6 +68,7 @@ pub struct Backends {
     blamed: Option<u64>,
     /// Until then, no other one is blamed: the slowness would have followed the clients.
     episode_until_ms: u64,
+    displaced: Displaced,
 }
 
 impl Backends {
@@ -112,6 +116,9 @@ impl Backends {
                 treatment.crowded.insert(host.id);
             }
         }
+        treatment.burdened = self
+            .displaced
+            .burdened(cx, &treatment.avoided, &mut permits);
         (treatment, permits)
     }
 

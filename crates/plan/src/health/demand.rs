@@ -88,6 +88,16 @@ pub(super) fn is_busy(host: &Observation) -> bool {
     is_strained(host) && figures(host).is_some_and(has_work)
 }
 
+/// Whether the first API server answers in at most half the time of the second.
+pub(super) fn is_much_faster(host: &Observation, other: &Observation) -> bool {
+    let is_serving =
+        host.runs_api && !host.is_stalled() && host.api.is_some_and(|api| api.probes > 0);
+    let (Some(own), Some(other)) = (figures(host), figures(other)) else {
+        return false;
+    };
+    is_serving && 2 * own.check_ms <= other.check_ms
+}
+
 /// Whether the host's API server is busy and another one is strained too. Load then explains its slowness as well as a fault would.
 pub(super) fn shares_load(all: &Observations, host_id: u64) -> bool {
     all.get(&host_id).is_some_and(|(own, _)| is_busy(own))

@@ -100,6 +100,46 @@ fn a_broken_server_loses_its_clients_once_and_keeps_the_roles() {
 }
 
 #[test]
+fn clients_return_after_a_stall_only_if_they_burden_another_server() {
+    for (ms, has_dead_host, load, returns) in [
+        (20_735, true, 5, 1),
+        (3_000, true, 3, 1),
+        (3_000, false, 10, 2),
+        (20_735, false, 1, 0),
+    ] {
+        let situation = Situation {
+            has_dead_host,
+            load,
+            ..only(Trouble::Frozen(ms))
+        };
+        let outcome = validate(situation, Mode::On).unwrap();
+        assert_eq!(
+            (outcome.count("return"), outcome.is_overloaded),
+            (returns, false),
+            "{situation:?}: {outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn a_rolling_restart_under_load_resets_no_server_that_has_taken_clients() {
+    for load in [5, 6] {
+        let situation = Situation {
+            host: 1,
+            has_rollout: true,
+            load,
+            ..only(Trouble::Frozen(13_000))
+        };
+        let outcome = simulate(situation, Mode::On);
+        assert_eq!(
+            (outcome.count("reset"), outcome.starts),
+            (1, 4),
+            "{situation:?}: {outcome:?}"
+        );
+    }
+}
+
+#[test]
 fn a_slow_member_that_every_write_needs_keeps_its_clients_and_its_roles() {
     for (host, load) in [(0, 1), (1, 1), (1, 3), (0, 15), (1, 15)] {
         let situation = Situation {

@@ -47,7 +47,7 @@ pub(super) fn config(
     }
     listeners.extend(vips.iter().map(|vip| SocketAddr::from((vip.address, port))));
     let mut backends: Vec<BackendConfig> = Vec::with_capacity(pushed.backends.len());
-    let (mut spared, mut crowded) = (Vec::new(), Vec::new());
+    let (mut spared, mut crowded, mut burdened) = (Vec::new(), Vec::new(), Vec::new());
     for backend in &pushed.backends {
         let address = socket("balancer.backends", &backend.address)?;
         if listeners.contains(&address) || backends.iter().any(|b| b.address == address) {
@@ -58,6 +58,7 @@ pub(super) fn config(
         }
         spared.extend(backend.spared.then_some(address));
         crowded.extend(backend.crowded.then_some(address));
+        burdened.extend(backend.burdened.then_some(address));
         backends.push(BackendConfig {
             host: host("balancer.backends", &backend.host)?,
             address,
@@ -88,6 +89,7 @@ pub(super) fn config(
         backends,
         spared,
         crowded,
+        burdened,
         limits: match &pushed.limits {
             Some(limits) => limits_of(limits)?,
             None => Limits::default(),

@@ -110,6 +110,7 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
                     evicted: avoided == Some(&Avoided::Evicted),
                     spared: cx.facts.is_paused,
                     crowded: false,
+                    burdened: false,
                 }
             })
             .collect();
@@ -133,6 +134,7 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
             evicted: cx.facts.avoided.get(&host.id) == Some(&Avoided::Evicted),
             spared: cx.facts.spared.contains(&host.id),
             crowded: cx.facts.crowded.contains(&host.id),
+            burdened: cx.facts.burdened.contains(&host.id),
         })
         .collect()
 }

@@ -49,6 +49,12 @@ impl Server {
         }
     }
 
+    /// The balancer keeps its results, because it does not know of the new process.
+    pub(super) fn restart(&mut self, started_ms: u64, now_ms: u64) {
+        let old = std::mem::replace(self, Self::new(started_ms, now_ms));
+        (self.health, self.history) = (old.health, old.history);
+    }
+
     /// khad's probes.
     pub(super) fn probe(&mut self, sees_progress: bool, now_ms: u64) {
         for (kind, sent_ms) in self.probes_sent_ms.clone() {

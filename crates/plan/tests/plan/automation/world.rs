@@ -23,6 +23,7 @@ const TICK_MS: u64 = 250;
 const PLAN_MS: u64 = 2_000;
 const STARTUP_MS: u64 = 5_000;
 const RECONNECT_MS: u64 = 1_000;
+const LEVELING_MS: u64 = 3_000;
 const SLOW_DISK_MS: u64 = 200;
 const HOSTS: [(u64, &str); 3] = [(1, "cp1"), (2, "cp2"), (3, "cp3")];
 
@@ -92,6 +93,8 @@ impl Outcome {
 struct Client {
     server: Option<usize>,
     request_ms: u64,
+    /// It connected while a server was silent.
+    is_displaced: bool,
 }
 
 /// The first host's gate.
@@ -118,6 +121,9 @@ struct World {
     clients: [Client; CLIENTS],
     /// The balancer's round robin.
     turn: usize,
+    /// Until then, it chooses the server with the fewest clients.
+    leveling_until_ms: u64,
+    burdened: [bool; 3],
     heard: BTreeMap<u64, Arc<Observation>>,
     assessor: Assessor,
     health: Health,
@@ -151,8 +157,11 @@ pub(super) fn simulate(situation: Situation, mode: Mode) -> Outcome {
         clients: [Client {
             server: None,
             request_ms: now_ms + RECONNECT_MS,
+            is_displaced: false,
         }; CLIENTS],
         turn: 0,
+        leveling_until_ms: 0,
+        burdened: [false; 3],
         heard: BTreeMap::new(),
         assessor: Assessor::default(),
         health: Health::default(),
@@ -229,7 +238,7 @@ impl World {
         for (index, (id, name)) in HOSTS.into_iter().enumerate() {
             let process = self.cluster.facts[name].processes[&KubeApiserver].clone();
             if process.started_at_ms != self.servers[index].started_ms {
-                self.servers[index] = Server::new(process.started_at_ms, self.now_ms);
+                self.servers[index].restart(process.started_at_ms, self.now_ms);
                 self.outcome.starts += 1;
             }
             let (load, is_hit) = (self.load(index), index == self.situation.host);
@@ -255,7 +264,7 @@ impl World {
                 _ => Condition::Serving(10 * load),
             };
             if condition == Condition::Stopped {
-                self.disconnect(|server| server == index);
+                self.disconnect(|client| client.server == Some(index));
             }
             let server = &mut self.servers[index];
             server.condition = condition;
@@ -391,17 +400,11 @@ impl World {
     }
 
     /// Returns whether any client was connected.
-    fn disconnect(&mut self, from: impl Fn(usize) -> bool) -> bool {
+    fn disconnect(&mut self, which: impl Fn(&Client) -> bool) -> bool {
         let mut any = false;
-        for client in self
-            .clients
-            .iter_mut()
-            .filter(|client| client.server.is_some_and(&from))
-        {
-            *client = Client {
-                server: None,
-                request_ms: self.now_ms + RECONNECT_MS,
-            };
+        let clients = self.clients.iter_mut();
+        for client in clients.filter(|client| client.server.is_some() && which(client)) {
+            (client.server, client.request_ms) = (None, self.now_ms + RECONNECT_MS);
             any = true;
         }
         any
@@ -415,27 +418,47 @@ impl World {
         server.health.is_healthy() && !drains
     }
 
+    fn peer(&self, index: usize) -> Peer {
+        Peer {
+            history: self.servers[index].history,
+            is_healthy: self.servers[index].health.is_healthy(),
+            is_local: index == 0,
+        }
+    }
+
     fn balance(&mut self) {
         for (index, (id, _)) in HOSTS.into_iter().enumerate() {
-            let peer = |other: usize| Peer {
-                history: self.servers[other].history,
-                is_healthy: self.servers[other].health.is_healthy(),
-                is_local: other == 0,
-            };
             let (server, others) = (&self.servers[index], [(index + 1) % 3, (index + 2) % 3]);
             let reset = server.history.reset(
                 self.treatment.spared.contains(&id),
-                &others.map(peer),
+                &others.map(|other| self.peer(other)),
                 Duration::from_millis(self.now_ms),
             );
             let is_evicted = self.treatment.avoided.get(&id) == Some(&Avoided::Evicted)
                 && others.iter().any(|other| self.is_available(*other));
             if (is_evicted || (server.health.is_unhealthy() && reset.is_some()))
-                && self.disconnect(|server| server == index)
+                && self.disconnect(|client| client.server == Some(index))
             {
                 self.outcome
                     .actions
                     .push((self.now_ms - self.began_ms, "reset"));
+            }
+            let has_recovered = |other: &usize| {
+                self.is_available(*other)
+                    && self.servers[*other]
+                        .history
+                        .has_hung_lately(Duration::from_millis(self.now_ms))
+            };
+            let is_burdened =
+                self.treatment.burdened.contains(&id) && others.iter().any(has_recovered);
+            if !std::mem::replace(&mut self.burdened[index], is_burdened)
+                && is_burdened
+                && self.disconnect(|client| client.server == Some(index) && client.is_displaced)
+            {
+                self.leveling_until_ms = self.now_ms + LEVELING_MS;
+                self.outcome
+                    .actions
+                    .push((self.now_ms - self.began_ms, "return"));
             }
         }
     }
@@ -451,14 +474,27 @@ impl World {
                     self.clients[index].request_ms = self.now_ms + 1_000;
                 }
                 None if self.now_ms >= client.request_ms => {
+                    let is_leveling = self.now_ms < self.leveling_until_ms;
+                    let open = |server| {
+                        self.clients
+                            .iter()
+                            .filter(|other| is_leveling && other.server == Some(server))
+                            .count()
+                    };
                     let next = (self.turn..self.turn + 3)
                         .map(|server| server % 3)
                         .filter(|server| {
                             matches!(self.servers[*server].condition, Condition::Serving(_))
                         })
-                        .min_by_key(|server| !self.is_available(*server));
+                        .min_by_key(|server| (!self.is_available(*server), open(*server)));
                     self.turn = next.map_or(self.turn, |server| server + 1);
                     self.clients[index].server = next;
+                    self.clients[index].is_displaced = !is_leveling
+                        && self.servers.iter().any(|server| {
+                            server
+                                .history
+                                .displaces_clients(Duration::from_millis(self.now_ms))
+                        });
                 }
                 _ => {}
             }
