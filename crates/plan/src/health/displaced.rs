@@ -19,10 +19,10 @@ const VERDICT_MS: u64 = 2_000;
 /// The memory of the decision, by host ID. Times are milliseconds of CLOCK_BOOTTIME.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Displaced {
-    stalled_at_ms: BTreeMap<u64, u64>,
-    burdened_since_ms: BTreeMap<u64, u64>,
+    stalled_at: BTreeMap<u64, u64>,
+    burdened_since: BTreeMap<u64, u64>,
     /// When each server was last relieved. Only a later stall is a reason to do that again.
-    relieved_at_ms: BTreeMap<u64, u64>,
+    relieved_at: BTreeMap<u64, u64>,
 }
 
 impl Displaced {
@@ -36,11 +36,11 @@ impl Displaced {
         let (health, now_ms) = (cx.health, cx.now_ms);
         let servers = || health.observations.values().map(|(found, _)| &**found);
         let stalled = servers().filter(|server| server.is_stalled());
-        self.stalled_at_ms
+        self.stalled_at
             .extend(stalled.map(|server| (server.host_id, now_ms)));
-        self.stalled_at_ms
+        self.stalled_at
             .retain(|_, at_ms| now_ms < *at_ms + AFTER_STALL_MS);
-        self.relieved_at_ms
+        self.relieved_at
             .retain(|_, at_ms| now_ms < *at_ms + AFTER_STALL_MS);
         // A server that is being stopped takes no clients, and sends its own away by itself.
         let staying = || {
@@ -51,13 +51,13 @@ impl Displaced {
             })
         };
 
-        let earlier = std::mem::take(&mut self.burdened_since_ms);
+        let earlier = std::mem::take(&mut self.burdened_since);
         // A CPU limit can keep an overloaded server from counting as busy.
         let has_load = |server| is_busy(server) || overload(&health.observations, server).is_some();
         for (busy, host) in staying().filter(|(server, _)| has_load(server)) {
-            let relieved_at_ms = self.relieved_at_ms.get(&busy.host_id);
+            let relieved_at = self.relieved_at.get(&busy.host_id);
             let Some((_, recovered)) = staying().find(|(other, _)| {
-                self.stalled_at_ms.get(&other.host_id) > relieved_at_ms
+                self.stalled_at.get(&other.host_id) > relieved_at
                     && !health.hosts.contains_key(&other.host_id)
                     && !avoided.contains_key(&other.host_id)
                     && is_much_faster(other, busy)
@@ -65,7 +65,7 @@ impl Displaced {
                 continue;
             };
             let since_ms = earlier.get(&busy.host_id).copied().unwrap_or(now_ms);
-            self.burdened_since_ms.insert(busy.host_id, since_ms);
+            self.burdened_since.insert(busy.host_id, since_ms);
             if now_ms < since_ms + LASTING_MS {
                 continue;
             }
@@ -74,11 +74,11 @@ impl Displaced {
             );
             if let Some(permit) = cx.gate.permit(Action::ReturnDisplacedClients, host, &why) {
                 permits.push(permit);
-                self.relieved_at_ms.insert(busy.host_id, now_ms);
+                self.relieved_at.insert(busy.host_id, now_ms);
             }
         }
         let stands = |at_ms: u64| now_ms < at_ms + VERDICT_MS && !health.is_paused;
-        let relieved = self.relieved_at_ms.iter();
+        let relieved = self.relieved_at.iter();
         relieved
             .filter_map(|(id, at_ms)| stands(*at_ms).then_some(*id))
             .collect()
