@@ -1,6 +1,8 @@
 //! API server failures: the downtime of a killed one, compared with a manual start on the same host, and how soon a hung one is removed
 //! from the balancers and restarted.
 
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::Duration;
 
@@ -131,9 +133,23 @@ fn by_hand(cluster: &Cluster, host: &LabHost, recipe: &Recipe) -> anyhow::Result
     let (binary, arguments) = command.split_first().context("a program has no name")?;
     cluster.kill_agent(host.name());
     kill(host)?;
+    // A process counts as ended before its last thread has closed its sockets.
+    let address = SocketAddr::from((host.address(), 6443));
+    cluster.inside("client", || {
+        until("the API server's port is free", SOON, || {
+            TcpStream::connect(address).is_err().then_some(())
+        });
+    });
     let began_us = now_us();
     let mut server = cluster.start_logged(host.name(), SERVER, binary, arguments);
-    let ready_us = ready(cluster, host);
+    let ready_us = ready(cluster, host).with_context(|| {
+        let log =
+            fs::read_to_string(host.log_dir().join(format!("{SERVER}.log"))).unwrap_or_default();
+        format!(
+            "the API server's log ends with: {}",
+            log.lines().last().unwrap_or_default()
+        )
+    });
     let killed = server.kill();
     let ended = server.wait();
     killed.and(ended).context("cannot end the API server")?;

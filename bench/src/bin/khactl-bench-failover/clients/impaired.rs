@@ -3,15 +3,13 @@
 //! In keepalived's trials khactl only reports, or keepalived would benefit from its moving etcd's leadership.
 
 use std::fmt::Write as _;
-use std::net::SocketAddr;
-use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
-use khactl_lab::measure::{micros, now_us};
+use khactl_lab::measure::now_us;
 use khactl_lab::{Fault, LabOptions};
-use khactl_tests::{Api, Cluster, LONG, binaries_dir, built_bundle, until};
+use khactl_tests::{Api, Cluster, LONG, binaries_dir, built_bundle, now_ms, until};
 
 use super::loss::prepare;
 use super::traffic::CONFIG_MAPS;
@@ -28,13 +26,24 @@ const FAULTS: [(&str, Fault, &str); 3] = [
 /// A contender that needs longer has not recovered.
 const LIMIT: Duration = Duration::from_secs(30);
 const PERIOD: Duration = Duration::from_millis(100);
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// client-go closes a silent connection after this time.
+const TIMEOUT: Duration = Duration::from_secs(45);
+/// A write that takes longer does not count as a good one, even if it succeeds.
+const STALL: Duration = Duration::from_secs(2);
+/// Two for each API server.
+const WRITERS: usize = 6;
 /// The number of consecutive writes that show a recovery, or the usual latency.
 const WINDOW: usize = 30;
 
-/// How long a write took; `None` if it failed or has not returned.
-type Latency = Option<Duration>;
+#[derive(Debug, Clone, Copy)]
+struct Written {
+    /// When it ended, counted from the start of the measurement.
+    at: Duration,
+    /// `None` if it failed.
+    took: Option<Duration>,
+}
 
+/// keepalived gets a third of the rounds, as after a power loss.
 pub(super) fn measure(rounds: usize) -> anyhow::Result<String> {
     anyhow::ensure!(rounds > 0, "there is no round to measure: give 1 or more");
     let mut table = String::from(
@@ -42,11 +51,12 @@ pub(super) fn measure(rounds: usize) -> anyhow::Result<String> {
     );
     for (name, fault, words) in FAULTS {
         let mut columns = [const { Vec::new() }; 3];
-        for _ in 0..rounds {
+        for number in 0..rounds {
             let (recovered, named) = trial(Contender::KhactlLan, fault, Some(words))?;
-            let (beside, _) = trial(Contender::KeepalivedHaproxy, fault, None)?;
-            for (column, time) in columns.iter_mut().zip([recovered, beside, named]) {
-                column.push(time);
+            columns[0].push(recovered);
+            columns[2].push(named);
+            if number % 3 == 0 {
+                columns[1].push(trial(Contender::KeepalivedHaproxy, fault, None)?.0);
             }
         }
         let row = format!("| {name} | {} |", columns.map(cell).join(" | "));
@@ -91,7 +101,7 @@ fn form(contender: Contender) -> Cluster {
     cluster
 }
 
-/// The times from the fault until the writes have recovered, and until the status has `words`.
+/// The times from the fault until the last writer has recovered, and until the status has `words`.
 fn trial(
     contender: Contender,
     fault: Fault,
@@ -104,24 +114,37 @@ fn trial(
     cluster
         .khactl(IMPAIRED, &["leader", "transfer", IMPAIRED])
         .ok();
-    let write_until = |done: &(dyn Fn(&[Latency]) -> bool + Sync)| {
-        let api = cluster.api();
-        cluster.inside("client", || writes(&api, contender.target(), done))
-    };
+    let mut writers: Vec<Api> = (0..WRITERS)
+        .map(|_| cluster.api().at(contender.target()))
+        .collect();
     let usual = until("the writes succeed", LONG, || {
-        p90(&write_until(&|so_far| so_far.len() >= WINDOW))
+        let done = |so_far: &[Written]| so_far.len() >= WINDOW;
+        p90(&write_side_by_side(&cluster, &mut writers, now_us(), done).concat())
     });
     let slowest = (fault == Fault::SlowDisk).then_some(2 * usual);
 
-    let began_us = now_us();
+    let (began_us, began_ms) = (now_us(), now_ms());
     cluster.lab().impair(&fault.on(IMPAIRED))?;
-    let (latencies, named) = thread::scope(|scope| {
+    let (written, named) = thread::scope(|scope| {
         let named = scope.spawn(|| await_named(&cluster, words?, began_us));
-        let latencies = write_until(&|so_far| recovery(so_far, slowest).is_some());
-        (latencies, named.join().expect("measured"))
+        let done = |so_far: &[Written]| recovery(so_far, slowest).is_some();
+        let written = write_side_by_side(&cluster, &mut writers, began_us, done);
+        (written, named.join().expect("measured"))
     });
     cluster.lab().heal_all().context("cannot end the fault")?;
-    Ok((recovery(&latencies, slowest), named))
+    let each: Option<Vec<_>> = written.iter().map(|own| recovery(own, slowest)).collect();
+    cluster.step(&format!(
+        "usual latency {usual:.1?}; the writers recovered after {each:.1?}"
+    ));
+    for event in cluster.events_since(began_ms) {
+        cluster.step(&format!(
+            "  {} ms: {}",
+            event.at_ms - began_ms,
+            event.message
+        ));
+    }
+    let last = each.and_then(|times| times.into_iter().max());
+    Ok((last.filter(|time| *time <= LIMIT), named))
 }
 
 fn await_named(cluster: &Cluster, words: &str, began_us: u64) -> Option<Duration> {
@@ -139,53 +162,64 @@ fn await_named(cluster: &Cluster, words: &str, began_us: u64) -> Option<Duration
     }
 }
 
-/// Starts a write every period, until `done` or until a window that begins at the limit is complete. None waits for an earlier one.
-fn writes(api: &Api, server: SocketAddr, done: impl Fn(&[Latency]) -> bool) -> Vec<Latency> {
-    let count = usize::try_from(micros(LIMIT) / micros(PERIOD)).expect("a few hundred") + WINDOW;
-    let results = vec![OnceLock::new(); count];
-    let so_far = |count| -> Vec<Latency> {
-        let started = results.iter().take(count);
-        started.map(|result| *result.get()?).collect()
-    };
-    let mut due_us = now_us();
-    let started = thread::scope(|scope| {
-        for (number, result) in results.iter().enumerate() {
-            if done(&so_far(number)) {
-                return number;
-            }
-            scope.spawn(move || result.set(write(api.at(server))));
-            due_us += micros(PERIOD);
-            thread::sleep(Duration::from_micros(due_us.saturating_sub(now_us())));
+/// Each writer keeps its connection and waits for each answer, until it is `done` or has had the time for a window after the limit.
+fn write_side_by_side(
+    cluster: &Cluster,
+    writers: &mut [Api],
+    began_us: u64,
+    done: impl Fn(&[Written]) -> bool + Sync,
+) -> Vec<Vec<Written>> {
+    let elapsed = || Duration::from_micros(now_us() - began_us);
+    let end = LIMIT + PERIOD * u32::try_from(WINDOW).expect("a few");
+    let keep_writing = |api: &mut Api| {
+        let mut written = Vec::new();
+        while !done(&written) && elapsed() < end {
+            let began = elapsed();
+            let (has_succeeded, at) = (write(api), elapsed());
+            let took = at.saturating_sub(began);
+            written.push(Written {
+                at,
+                took: has_succeeded.then_some(took),
+            });
+            thread::sleep(PERIOD.saturating_sub(took));
         }
-        count
-    });
-    so_far(started)
+        written
+    };
+    cluster.inside("client", || {
+        thread::scope(|scope| {
+            let threads: Vec<_> = (writers.iter_mut())
+                .map(|api| scope.spawn(|| keep_writing(api)))
+                .collect();
+            threads
+                .into_iter()
+                .map(|it| it.join().expect("written"))
+                .collect()
+        })
+    })
 }
 
-/// Creates a ConfigMap that needs a full-size packet, on a new connection like kubectl.
-fn write(mut api: Api) -> Latency {
+/// Creates a ConfigMap that needs a full-size packet.
+fn write(api: &mut Api) -> bool {
     let body = serde_json::json!({"metadata": {"generateName": "bench-"}, "data": {"text": "x".repeat(2_000)}});
-    let began_us = now_us();
-    let answer = api.call("POST", CONFIG_MAPS, &body.to_string(), TIMEOUT);
-    let took = Duration::from_micros(now_us() - began_us);
-    (answer.ok()?.status == 201 && took < TIMEOUT).then_some(took)
+    api.call("POST", CONFIG_MAPS, &body.to_string(), TIMEOUT)
+        .is_ok_and(|answer| answer.status == 201)
 }
 
 /// `None` unless all writes succeeded.
-fn p90(latencies: &[Latency]) -> Latency {
-    let mut sorted = latencies.iter().copied().collect::<Option<Vec<_>>>()?;
+fn p90(written: &[Written]) -> Option<Duration> {
+    let mut sorted: Vec<_> = written.iter().map(|it| it.took).collect::<Option<_>>()?;
     sorted.sort();
     sorted.get((sorted.len() * 9).div_ceil(10) - 1).copied()
 }
 
-/// When the first write of the first good window was acknowledged. In such a window all writes succeed, and neither the first nor
+/// When the first write of the first good window was acknowledged. In such a window all writes succeed without a stall, and neither the first nor
 /// the 90th percentile exceeds `slowest`.
-fn recovery(latencies: &[Latency], slowest: Option<Duration>) -> Option<Duration> {
-    let slowest = slowest.unwrap_or(TIMEOUT);
-    let mut windows = (0..).zip(latencies.windows(WINDOW));
-    windows.find_map(|(number, window)| {
-        let first = window[0]?;
-        (first.max(p90(window)?) <= slowest).then_some(PERIOD * number + first)
+fn recovery(written: &[Written], slowest: Option<Duration>) -> Option<Duration> {
+    let slowest = slowest.unwrap_or(STALL);
+    written.windows(WINDOW).find_map(|window| {
+        let is_good = window[0].took?.max(p90(window)?) <= slowest;
+        let has_stall = window.iter().any(|it| it.took > Some(STALL));
+        (is_good && !has_stall).then_some(window[0].at)
     })
 }
 
@@ -196,11 +230,25 @@ mod tests {
     #[test]
     fn a_recovery_needs_a_whole_window_of_good_writes() {
         let ms = |ms| Some(Duration::from_millis(ms));
-        let runs = [(ms(10), 2), (None, 8), (ms(400), 10), (ms(10), WINDOW)];
-        let latencies = runs.map(|(latency, count)| vec![latency; count]).concat();
-        assert_eq!(recovery(&latencies, None), ms(1_400));
-        assert_eq!(recovery(&latencies, ms(20)), ms(2_010));
-        assert_eq!(recovery(&latencies[..latencies.len() - 1], ms(20)), None);
+        let runs = [
+            (ms(10), 2),
+            (None, 3),
+            (ms(10), 4),
+            (ms(7_000), 1),
+            (ms(400), 10),
+            (ms(10), WINDOW),
+        ];
+        let times = runs.map(|(took, count)| vec![took; count]).concat();
+        let written: Vec<_> = (0..)
+            .zip(times)
+            .map(|(number, took)| Written {
+                at: PERIOD * number,
+                took,
+            })
+            .collect();
+        assert_eq!(recovery(&written, None), ms(1_000));
+        assert_eq!(recovery(&written, ms(20)), ms(2_000));
+        assert_eq!(recovery(&written[..written.len() - 1], ms(20)), None);
         assert_eq!(cell(vec![None, ms(900), ms(3_200)]), "3.2 s (not in 30 s)");
     }
 }
