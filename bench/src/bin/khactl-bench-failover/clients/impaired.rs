@@ -123,7 +123,7 @@ fn trial(
     });
     let slowest = (fault == Fault::SlowDisk).then_some(2 * usual);
 
-    let (began_us, began_ms) = (now_us(), now_ms());
+    let (began_us, fault_ms) = (now_us(), now_ms());
     cluster.lab().impair(&fault.on(IMPAIRED))?;
     let (written, named) = thread::scope(|scope| {
         let named = scope.spawn(|| await_named(&cluster, words?, began_us));
@@ -136,10 +136,10 @@ fn trial(
     cluster.step(&format!(
         "usual latency {usual:.1?}; the writers recovered after {each:.1?}"
     ));
-    for event in cluster.events_since(began_ms) {
+    for event in cluster.events_since(fault_ms) {
         cluster.step(&format!(
             "  {} ms: {}",
-            event.at_ms - began_ms,
+            event.at_ms - fault_ms,
             event.message
         ));
     }
