@@ -11,7 +11,7 @@
     khactl_unsupported_level: >-
       {{ 1 if khactl_version is version('0.2.0', '<') else 2 if khactl_version is version('0.3.0', '<')
          else 3 if khactl_version is version('0.4.0', '<') else 4 if khactl_version is version('0.5.0', '<')
-         else 5 if khactl_version is version('0.6.0', '<') else 6 }}
+         else 5 if khactl_version is version('0.6.0', '<') else 6 if khactl_version is version('0.7.0', '<') else 7 }}
   delegate_to: "{{ item }}"
   loop: "{{ groups['khactl_hosts'] }}"
   register: khactl_raised

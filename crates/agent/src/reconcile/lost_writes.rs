@@ -61,11 +61,8 @@ fn status(view: &EtcdView) -> Option<Input> {
 
 /// The reads through the quorum that the local member answers. A host without an API server makes none.
 fn quorum_reads<'a>(agent: &'a Agent, member: &'a Member) -> impl Stream<Item = Input> {
-    let connect = || {
-        let endpoint = member.cluster.host().map(|host| host.etcd_client_url());
-        let (config, context) = (&member.cluster.config, "read through etcd's quorum");
-        etcd_client::connect_within(config, endpoint.as_slice(), context, CALL_TIMEOUT).ok()
-    };
+    let connect =
+        || etcd_client::own(&member.cluster, "read through etcd's quorum", CALL_TIMEOUT).ok();
     stream::unfold(None, move |mut kept: Option<EtcdClient>| async move {
         loop {
             time::tick(QUORUM_READ_INTERVAL).await;
