@@ -5,7 +5,7 @@ use khactl_model::health::Avoided;
 use khactl_model::status::{ClusterStatus, Problem};
 use khactl_plan::health::{agreed_ms, describe};
 
-use super::world::Fault::{Clock, Dead, Disk};
+use super::world::Fault::{Clock, Dead, Disk, SlowApi};
 use super::world::World;
 use super::{after, problems};
 
@@ -63,6 +63,18 @@ fn a_wrong_clock_yields_to_another_fault_within_the_limit_on_avoided_hosts() {
     let avoided = health.avoided(&world.cluster.state, 3);
     assert_eq!(avoided, [(2, Avoided::Evicted)].into());
     assert!(world.holder != 2 && world.leader != 2);
+}
+
+#[test]
+fn a_wrong_clock_does_not_yield_to_a_slow_api_server() {
+    let mut world = after(&[Clock(1, 3_600)], false);
+    world.set(&[Clock(1, 3_600), SlowApi(2)]);
+    world.pass(60_000);
+    let health = &world.health[&3];
+    assert!(health.has_wrong_clock(1) && health.hosts.len() == 2);
+    let avoided = health.avoided(&world.cluster.state, 3);
+    assert_eq!(avoided.get(&1), Some(&Avoided::Evicted));
+    assert!(world.holder != 1 && world.leader != 1);
 }
 
 /// A host that was suspended takes the observations that waited for it for fresh ones, and so its own clock for wrong.

@@ -26,6 +26,7 @@ pub(super) enum Fault {
     Disk(u64),
     StuckDisk(u64),
     Cpu(u64),
+    SlowApi(u64),
     Gateway(u64),
     /// The VIP accepts no connections while this host holds it.
     BlockedVip(u64),
@@ -253,6 +254,7 @@ impl World {
                 ..timing(1_500, 200_000, self.lasted(Fault::Disk(id)))
             }),
             cpu: Some(timing(1_000, 90_000, self.lasted(Fault::Cpu(id)))),
+            api: is_server.then(|| timing(5_000, 900_000, self.lasted(Fault::SlowApi(id)))),
             busy: self.has(Fault::Busy(id)),
             gateway: is_server.then_some(gateway),
             etcd: Some(EtcdFact {
