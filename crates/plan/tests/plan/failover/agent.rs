@@ -141,11 +141,11 @@ impl World {
             agent.elections[AGENTS].tell(election::Input::Status(agent.statuses[AGENTS].clone()));
         }
         let term = etcd.members[&id].applied_term.0;
-        for began_ms in etcd
+        for (began_ms, term) in etcd
             .member(id)
             .reads
             .drain(..)
-            .filter(|began_ms| now_ms < began_ms + POLL_MS)
+            .filter(|(began_ms, _)| now_ms < began_ms + POLL_MS)
         {
             agent
                 .lost_writes

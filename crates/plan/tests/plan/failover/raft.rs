@@ -40,9 +40,10 @@ pub(super) struct Member {
     pub(super) led_ms: u64,
     /// The term of the last applied entry, and when the first one of that term was applied.
     pub(super) applied_term: (u64, u64),
-    /// The writes and the reads that have completed, until the world takes them.
+    /// The writes that have completed, until the world takes them.
     pub(super) applied: Vec<u64>,
-    pub(super) reads: Vec<u64>,
+    /// Likewise the reads, each with its start and the leader's term: etcd answers only after it has applied an entry of that term.
+    pub(super) reads: Vec<(u64, u64)>,
     commit: usize,
     votes: usize,
     timeout_at_ms: u64,
@@ -307,7 +308,7 @@ impl Group {
                     self.send(id, leader, message);
                 }
             }
-            Message::ReadDone(began_ms) => member.reads.push(began_ms),
+            Message::ReadDone(began_ms) => member.reads.push((began_ms, term)),
             Message::Read(began_ms) if leads && self.serves(id, network) => {
                 self.send(id, from, Message::ReadDone(began_ms));
             }
