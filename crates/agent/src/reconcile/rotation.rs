@@ -159,12 +159,7 @@ async fn run_with_retries(
         };
         // With many Secrets, unrelated failures can be minutes apart.
         failing_since_ms.take_if(|_| fewest_stale < stale_before);
-        // The API server gives a webhook's failure no code of its own, so only its text shows it. A Secret's name has no spaces.
-        let timeout_ms = if why.contains("admission webhook") || why.contains("calling webhook") {
-            WEBHOOK_FAILURE_TIMEOUT_MS
-        } else {
-            FAILURE_TIMEOUT_MS
-        };
+        let timeout_ms = failure_timeout_ms(&why);
         if time::boot_ms() >= *failing_since_ms.get_or_insert_with(time::boot_ms) + timeout_ms {
             return halt(
                 "",
@@ -180,6 +175,15 @@ async fn run_with_retries(
             .rotation_task
             .send_replace(Quoted::new(Phrase::Retrying, why).to_string());
         time::pause(RETRY_INTERVAL).await;
+    }
+}
+
+/// The API server gives a webhook's failure no code of its own, so only its text shows it. A Secret's name has no spaces.
+fn failure_timeout_ms(why: &str) -> u64 {
+    if why.contains("admission webhook") || why.contains("calling webhook") {
+        WEBHOOK_FAILURE_TIMEOUT_MS
+    } else {
+        FAILURE_TIMEOUT_MS
     }
 }
 
@@ -276,4 +280,20 @@ async fn unpublish(member: &Member) -> Result<(), String> {
     rotation::publish_cas(&api, &bundles)
         .await
         .map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_webhooks_own_failure_pauses_a_rotation_early() {
+        for (why, timeout_ms) in [
+            (r#"a/b: admission webhook "c" denied the request"#, 10_000),
+            (r#"a/b: failed calling webhook "c": EOF"#, 10_000),
+            ("a/admission-webhook: etcdserver: leader changed", 120_000),
+        ] {
+            assert_eq!(failure_timeout_ms(why), timeout_ms, "{why}");
+        }
+    }
 }

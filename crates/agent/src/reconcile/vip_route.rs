@@ -14,7 +14,7 @@ use crate::state::member::Member;
 use crate::time;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-const AFTER_FAILURE: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(member: Arc<Member>) {
@@ -24,7 +24,10 @@ pub(crate) async fn run(member: Arc<Member>) {
     loop {
         let spec = current.of(&member.cluster.state());
         let spec = spec.filter(|spec| !spec.vip.addresses.is_empty());
-        let (mut problems, mut pause, mut failing) = (Vec::new(), INTERVAL, None);
+        // A host blames a holder only once it has reached the VIP, so one that has just started or joined probes as soon as it can.
+        let lacks_holder = spec.is_some() && holder_id(&member).is_none();
+        let mut pause = if lacks_holder { RETRY } else { INTERVAL };
+        let (mut problems, mut failing) = (Vec::new(), None);
         if let Some((spec, (holder_id, holder))) = spec.zip(other_holder(&member)) {
             let began_ms = time::boot_ms();
             let failed = if answers(&spec).await {
@@ -37,7 +40,7 @@ pub(crate) async fn run(member: Arc<Member>) {
             }
             failing = blame.record(holder_id, !failed.is_empty(), began_ms);
             if !failed.is_empty() {
-                pause = AFTER_FAILURE;
+                pause = RETRY;
             }
         } else {
             failures = Failures::default();
@@ -82,7 +85,7 @@ pub(crate) async fn join_warnings(member: &Member) -> Vec<String> {
     let deadline_ms = time::boot_ms() + CONVERGENCE_MS;
     let mut failed = unreachable_vips(&spec, own.address).await;
     while !failed.is_empty() && time::boot_ms() < deadline_ms {
-        time::pause(AFTER_FAILURE).await;
+        time::pause(RETRY).await;
         failed = unreachable_vips(&spec, own.address).await;
     }
     let Some((_, holder)) = other_holder(member) else {
