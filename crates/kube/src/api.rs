@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
-use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::AsyncReadExt as _;
+use futures::AsyncBufRead;
 use http::Method;
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
 use kube::config::{KubeConfigOptions, Kubeconfig};
@@ -388,12 +387,7 @@ impl Api {
             .map_err(|error| ApiError::Invalid(error.to_string()))?;
         let answer = async {
             let stream = self.client.request_stream(request).await;
-            let (mut stream, mut body) = (pin!(stream.map_err(ApiError::of_client)?), Vec::new());
-            let read = stream.read_to_end(&mut body).await;
-            read.map_err(|error| ApiError::Unreachable(root_cause(&error)))?;
-            // The API server passes on invalid UTF-8 in an object's `managedFields`.
-            Ok(String::from_utf8(body)
-                .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
+            read_text(stream.map_err(ApiError::of_client)?).await
         };
         let answer = tokio::time::timeout(timeout, answer).await;
         answer.unwrap_or_else(|_| {
@@ -403,6 +397,17 @@ impl Api {
             )))
         })
     }
+}
+
+/// Replaces invalid UTF-8, which the API server passes on in an object's `managedFields`.
+async fn read_text(stream: impl AsyncBufRead) -> Result<String, ApiError> {
+    let mut body = Vec::new();
+    // `read_to_end` takes quadratic time, because it clears its whole spare capacity whenever it has waited for a chunk.
+    futures::io::copy_buf(stream, &mut body)
+        .await
+        .map_err(|error| ApiError::Unreachable(root_cause(&error)))?;
+    Ok(String::from_utf8(body)
+        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }
 
 /// Adds parameters to a path that may have some already.
@@ -460,4 +465,24 @@ pub(crate) fn escape(text: &str) -> String {
 pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let innermost = std::iter::successors(Some(error), |error| error.source()).last();
     innermost.unwrap_or(error).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_answer_in_small_chunks_is_read_within_the_deadline() {
+        const CHUNK: [u8; 1024] = [b'x'; 1024];
+        const CHUNKS: usize = 64 * 1024;
+        let chunks = stream::iter(0..CHUNKS).then(|_| async {
+            tokio::task::yield_now().await;
+            Ok(CHUNK)
+        });
+        let read = read_text(Box::pin(chunks).into_async_read());
+        let text = tokio::time::timeout(READ_TIMEOUT, read).await.unwrap();
+        assert_eq!(text.unwrap().len(), CHUNKS * CHUNK.len());
+    }
 }
