@@ -36,8 +36,10 @@ const BATCH_PAUSE: Duration = Duration::from_millis(5);
 /// The lease is acquired shortly before its address is assigned.
 const BIND_PAUSE: Duration = Duration::from_millis(2);
 const BIND_TRIES: usize = 500;
-/// The least time between two lists, and what each client adds to it. This bounds the traffic to 60 kB/s per peer for IPv4.
-const SHARE_PAUSE: Duration = Duration::from_millis(10);
+/// The least time between two lists. Short connections change the list continuously, and each list costs the agent on every host CPU
+/// time, at a higher priority than the API server's.
+const SHARE_PAUSE: Duration = Duration::from_millis(100);
+/// The pause per client, if that is longer in total. This bounds the traffic to 60 kB/s per peer for IPv4.
 const SHARE_PAUSE_PER_CLIENT: Duration = Duration::from_micros(100);
 /// An unchanged list is repeated for hosts that have restarted.
 const SHARE_AGAIN: Duration = Duration::from_secs(3);
@@ -249,9 +251,25 @@ async fn bind(listener: SocketAddr) -> Option<Prober> {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt as _;
+    use futures::{FutureExt as _, StreamExt as _};
 
     use super::*;
+
+    #[tokio::test]
+    async fn continuous_changes_are_shared_at_most_ten_times_a_second() {
+        let (clients, own) = watch::channel(ClientSet::default());
+        let orphans = Orphans::with_clients(own);
+        orphans.acquired(2, Vec::new(), false);
+        let mut lists = std::pin::pin!(orphans.lists());
+        let began = monotonic();
+        assert!(lists.next().now_or_never().flatten().is_some());
+        for _ in 0..3 {
+            clients.send_modify(|_| {});
+            assert!(lists.next().await.is_some());
+        }
+        let took = monotonic().saturating_sub(began);
+        assert!(took >= Duration::from_millis(300), "{took:?}");
+    }
 
     /// Without listeners the rounds run, but open no socket.
     #[tokio::test]
