@@ -4,6 +4,7 @@
 //! outages are only reported.
 
 mod fault;
+mod history;
 mod inject;
 mod table;
 mod timeline;

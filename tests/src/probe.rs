@@ -30,6 +30,9 @@ const EVERY: Duration = Duration::from_millis(2);
 /// A throttled probe divides its rate by this. 500 connections a second cost half a core.
 const THROTTLE_FACTOR: u32 = 20;
 
+/// A probe that backs off is throttled while it has had no answer for this long. No move of the VIP on a LAN takes as long.
+const BACK_OFF_AFTER: Duration = Duration::from_secs(1);
+
 /// Longer than any answer on a switch; bounds how many tries are open at once.
 const TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -41,14 +44,31 @@ const REQUEST: &[u8] = b"\x16\x03\x01\x00\x2d\x01\x00\x00\x29\x03\x01khactl-prob
 /// The start of an alert record.
 const ANSWER: &[u8] = b"\x15\x03";
 
+/// The settings that a running probe reads before each attempt.
+#[derive(Debug, Default)]
+struct Controls {
+    stopping: AtomicBool,
+    paused: AtomicBool,
+    throttled: AtomicBool,
+    backs_off: AtomicBool,
+}
+
+impl Controls {
+    /// Whether an attempt starts at this tick, given the time since the last answer.
+    fn allows(&self, tick: u32, unanswered: Duration) -> bool {
+        let is_throttled = self.throttled.load(Ordering::Relaxed)
+            || (self.backs_off.load(Ordering::Relaxed) && unanswered >= BACK_OFF_AFTER);
+        !self.paused.load(Ordering::Relaxed)
+            && (!is_throttled || tick.is_multiple_of(THROTTLE_FACTOR))
+    }
+}
+
 /// A running probe. Dropping it stops it.
 #[derive(Debug)]
 pub struct Probe {
     target: SocketAddr,
     samples: Arc<Mutex<Vec<Sample>>>,
-    stopping: Arc<AtomicBool>,
-    paused: Arc<AtomicBool>,
-    throttled: Arc<AtomicBool>,
+    controls: Arc<Controls>,
     thread: Option<JoinHandle<anyhow::Result<()>>>,
 }
 
@@ -57,11 +77,8 @@ impl Probe {
     pub fn start(from: &LabHost, target: SocketAddr) -> anyhow::Result<Self> {
         let network = HostNetwork::of(from)?;
         let samples = Arc::new(Mutex::new(Vec::new()));
-        let stopping = Arc::new(AtomicBool::new(false));
-        let paused = Arc::new(AtomicBool::new(false));
-        let throttled = Arc::new(AtomicBool::new(false));
-        let (recorded, stop) = (samples.clone(), stopping.clone());
-        let (pause, throttle) = (paused.clone(), throttled.clone());
+        let controls = Arc::new(Controls::default());
+        let (recorded, settings) = (samples.clone(), controls.clone());
         let thread = thread::Builder::new()
             .name("probe".to_owned())
             .spawn(move || {
@@ -73,16 +90,14 @@ impl Probe {
                     .enable_all()
                     .build()
                     .context("no runtime for the probe")?
-                    .block_on(run(target, &recorded, &stop, (&pause, &throttle)));
+                    .block_on(run(target, &recorded, &settings));
                 Ok(())
             })
             .context("no thread for the probe")?;
         Ok(Self {
             target,
             samples,
-            stopping,
-            paused,
-            throttled,
+            controls,
             thread: Some(thread),
         })
     }
@@ -93,12 +108,18 @@ impl Probe {
 
     /// Pauses or resumes the probe.
     pub fn set_paused(&self, pause: bool) {
-        self.paused.store(pause, Ordering::Relaxed);
+        self.controls.paused.store(pause, Ordering::Relaxed);
     }
 
     /// Lowers or restores the rate. While it is lowered, gaps are not measured to the millisecond.
     pub fn set_throttled(&self, throttle: bool) {
-        self.throttled.store(throttle, Ordering::Relaxed);
+        self.controls.throttled.store(throttle, Ordering::Relaxed);
+    }
+
+    /// Lowers the rate whenever there has been no answer for a second. On slow cores, the probe otherwise takes the CPU time that the
+    /// API servers need to answer it, and sustains the outage that it measures.
+    pub fn back_off_in_outages(&self) {
+        self.controls.backs_off.store(true, Ordering::Relaxed);
     }
 
     /// The retained attempts, in order of completion.
@@ -137,7 +158,7 @@ impl Probe {
 
 impl Drop for Probe {
     fn drop(&mut self) {
-        self.stopping.store(true, Ordering::Relaxed);
+        self.controls.stopping.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             // The thread's error no longer matters.
             let _ = thread.join();
@@ -145,27 +166,27 @@ impl Drop for Probe {
     }
 }
 
-async fn run(
-    target: SocketAddr,
-    samples: &Mutex<Vec<Sample>>,
-    stopping: &AtomicBool,
-    (paused, throttled): (&AtomicBool, &AtomicBool),
-) {
+async fn run(target: SocketAddr, samples: &Mutex<Vec<Sample>>, controls: &Controls) {
     let mut tick = tokio::time::interval(EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut tries = JoinSet::new();
     let mut ticks = 0_u32;
-    while !stopping.load(Ordering::Relaxed) {
+    let mut answered_us = now_us();
+    while !controls.stopping.load(Ordering::Relaxed) {
         tokio::select! {
             _ = tick.tick() => {
                 ticks = ticks.wrapping_add(1);
-                let throttle = throttled.load(Ordering::Relaxed) && !ticks.is_multiple_of(THROTTLE_FACTOR);
-                if !throttle && !paused.load(Ordering::Relaxed) {
+                if controls.allows(ticks, Duration::from_micros(now_us().saturating_sub(answered_us))) {
                     tries.spawn(try_once(target));
                 }
             }
             // A try neither panics nor is it cancelled.
-            Some(Ok(sample)) = tries.join_next() => lock(samples).push(sample),
+            Some(Ok(sample)) = tries.join_next() => {
+                if sample.ok {
+                    answered_us = sample.done_us();
+                }
+                lock(samples).push(sample);
+            }
         }
     }
 }
@@ -229,6 +250,20 @@ mod tests {
                 };
                 tokio::join!(try_once(target), serve).0
             })
+    }
+
+    #[test]
+    fn only_a_probe_that_backs_off_slows_down_in_an_outage_and_it_keeps_trying() {
+        let controls = Controls::default();
+        let attempts = |unanswered_ms| {
+            let unanswered = Duration::from_millis(unanswered_ms);
+            (0..500)
+                .filter(|tick| controls.allows(*tick, unanswered))
+                .count()
+        };
+        assert_eq!(attempts(5_000), 500);
+        controls.backs_off.store(true, Ordering::Relaxed);
+        assert_eq!((attempts(999), attempts(1_000)), (500, 25));
     }
 
     #[test]

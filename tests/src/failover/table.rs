@@ -67,6 +67,7 @@ mod tests {
             after: Seen::default(),
             voter_in_time: None,
             overlaps: Vec::new(),
+            history: Vec::new(),
         };
         let text = table(&[trial(240), trial(300), trial(200)]);
         let lines: Vec<_> = text.lines().collect();

@@ -16,6 +16,8 @@ pub struct Trial {
     pub voter_in_time: Option<bool>,
     /// Descriptions of the periods in which two hosts answered for the VIP.
     pub overlaps: Vec<String>,
+    /// Which hosts held the VIP, and how the client's attempts failed in each second.
+    pub history: Vec<String>,
 }
 
 /// What client and oracle saw between two moments.

@@ -9,6 +9,7 @@ use khactl_lab::oracle::{Answers, Oracle, PROBE_INTERVAL, SILENT_AFTER};
 use khactl_lab::{LabHost, Signal, VIP, VIP6};
 
 use super::fault::{Fault, Placement};
+use super::history::history;
 use super::timeline::{Timeline, Turn};
 use super::trial::{Seen, Trial};
 use crate::cluster::Cluster;
@@ -71,6 +72,13 @@ impl<'a> Watched<'a> {
     #[must_use]
     pub fn throttled_after(mut self, full_rate_for: Duration) -> Self {
         self.full_rate_for = full_rate_for;
+        self
+    }
+
+    /// Throttles the client once an outage has lasted a second ([`Probe::back_off_in_outages`]).
+    #[must_use]
+    pub fn backing_off(self) -> Self {
+        self.probe.back_off_in_outages();
         self
     }
 
@@ -152,6 +160,7 @@ impl<'a> Watched<'a> {
             voter_in_time: voter_back_us.map(|back_us| timeline.lease_ran_at(time(back_us))),
             // Start at the end of the previous trial, so that the whole run is checked.
             overlaps: self.overlaps(from_us, over_us),
+            history: history(time(injected_us), &turns, &self.probe.samples()),
         }
     }
 

@@ -32,7 +32,9 @@ fn no_fault_of_the_holder_gives_the_vip_two_holders_or_leaves_it_without_one() {
 pub(crate) fn survives_every_fault(cluster: &Cluster, rounds: usize) {
     let mut random = Random::seeded();
     cluster.form(&cluster.spec().both_vips());
-    let mut watched = Watched::new(cluster).throttled_after(FULL_RATE_FOR);
+    let mut watched = Watched::new(cluster)
+        .throttled_after(FULL_RATE_FOR)
+        .backing_off();
     let mut trials: Vec<Trial> = Vec::new();
     for fault in Fault::chosen(&Fault::ALL) {
         // Most of a `lan` lease has passed by the time khad has cleaned up after a dead khavip, and started and configured the next.
@@ -59,7 +61,7 @@ pub(crate) fn survives_every_fault(cluster: &Cluster, rounds: usize) {
     let unserved: Vec<_> = trials
         .iter()
         .filter(|trial| trial.during.outage.max(trial.after.outage) > UNSERVED_MAX)
-        .map(|trial| format!("{}: {trial:?}", trial.fault.name()))
+        .map(|trial| format!("{}: {trial:#?}", trial.fault.name()))
         .collect();
     assert!(unserved.is_empty(), "unserved:\n{}", unserved.join("\n"));
     let voters: Vec<_> = trials
