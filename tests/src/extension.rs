@@ -1,6 +1,7 @@
 //! A webhook and an aggregated API with two replicas, to which the API servers keep their connections.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -45,8 +46,10 @@ impl Extension {
 
 impl Cluster {
     /// Starts the replicas anew, so that every API server has its connections to the one on `first`.
+    /// They run a copy of `binary`, because a release build does not include `khactl-extension`.
     #[track_caller]
-    pub fn deploy_extension_on(&self, first: &str, second: &str) {
+    pub fn deploy_extension_on(&self, binary: &Path, first: &str, second: &str) {
+        assert!(binary.is_file(), "{} is not built", binary.display());
         let file = |host: &str, name: &str| self.host(host).etc_dir().join(name);
         if !file(CLIENT, "tls.crt").exists() {
             self.sh(
@@ -63,6 +66,10 @@ impl Cluster {
             for name in ["tls.crt", "tls.key"] {
                 fs::copy(file(CLIENT, name), file(node, name)).expect("a copy");
             }
+            // A replica on a lost host may still run its copy.
+            if !file(node, "extension").exists() {
+                fs::copy(binary, file(node, "extension")).expect("a copy");
+            }
             let name = format!("extension-{node}");
             self.create(&json!({
                 "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "extension"}},
@@ -71,7 +78,7 @@ impl Cluster {
                     "volumes": [{"name": "host", "hostPath": {"path": "/"}}],
                     "containers": [{
                         "name": "extension", "image": BUSYBOX_IMAGE,
-                        "command": ["chroot", "/host", "/opt/khactl/bin/khactl-extension", "/etc/khactl/tls.crt", "/etc/khactl/tls.key"],
+                        "command": ["chroot", "/host", "/etc/khactl/extension", "/etc/khactl/tls.crt", "/etc/khactl/tls.key"],
                         "volumeMounts": [{"name": "host", "mountPath": "/host", "readOnly": true}],
                     }],
                 },

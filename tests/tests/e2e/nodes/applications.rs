@@ -23,7 +23,11 @@ fn a_service_at_the_vip_and_a_stateful_pod_survive_a_lost_node_and_a_node_repair
     let writer = StatefulWriter::deploy(cluster)?;
     let first = writer.await_write()?;
     let lost = &first.node;
-    cluster.deploy_extension_on(lost, NODES.into_iter().find(|node| node != lost).unwrap());
+    cluster.deploy_extension_on(
+        env!("CARGO_BIN_EXE_khactl-extension").as_ref(),
+        lost,
+        NODES.into_iter().find(|node| node != lost).unwrap(),
+    );
 
     cluster.step(&format!("{lost} is lost, and its Pod leaves the Service"));
     cluster.host(lost).kill()?;

@@ -152,7 +152,12 @@ fn assign(cluster: &Cluster, roles: Roles, keepalived: &Keepalived<'_>) -> &'sta
     );
     cluster.place_dns_on(lost);
     cluster.await_web(SURVIVOR, lost);
-    cluster.deploy_extension_on(lost, SURVIVOR);
+    let benchmark = std::env::current_exe().expect("the benchmark's path");
+    cluster.deploy_extension_on(
+        &benchmark.with_file_name("khactl-extension"),
+        lost,
+        SURVIVOR,
+    );
     prepare(cluster, Some(keepalived));
     transfer(
         cluster,
