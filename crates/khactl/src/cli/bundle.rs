@@ -32,7 +32,7 @@ pub(super) const BUNDLES: &str = "/var/lib/khactl/bundles";
 /// `khactl bundle create`
 #[derive(Debug, Args)]
 pub struct BundleCreateArgs {
-    /// A Kubernetes release such as v1.34.3, a minor version such as v1.37, or `stable`
+    /// A Kubernetes release such as v1.34.3, a minor version such as v1.36, or `stable`
     #[arg(long, value_name = "VERSION")]
     pub kubernetes: String,
     /// The etcd version [default: one that fits Kubernetes]

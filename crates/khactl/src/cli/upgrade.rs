@@ -50,7 +50,7 @@ pub enum UpgradeCommand {
 /// What `khactl upgrade plan` and `apply` upgrade to.
 #[derive(Debug, Args)]
 pub struct UpgradeTarget {
-    /// A Kubernetes release, a minor version such as v1.37, or `stable`; missing bundles are downloaded
+    /// A Kubernetes release, a minor version such as v1.36, or `stable`; missing bundles are downloaded
     #[arg(long, value_name = "VERSION", value_parser = new_spec::kubernetes, required_unless_present = "bundle")]
     pub kubernetes: Option<String>,
     /// The etcd version [default: the newest known patch release of the running minor version]
