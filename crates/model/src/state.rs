@@ -43,6 +43,7 @@ pub use backup::{
     BackupRecord, Backups, DrillRecord, DrillResult, GENERATION, Origin, PENDING_READ_KEYS,
     READ_KEYS, STOP,
 };
+pub use features::{SAFE_DEFAULTS_LEVEL, SUPPORTED_LEVEL};
 pub use host::{EtcdMember, EtcdStage, Host, Removal, Role};
 pub use journal::{DRAIN, RESTART};
 pub use keys::{DISCARD, DROP, IDENTITY_KEY, Key, Keys, RENEW, SWITCH, TRUST};

@@ -28,7 +28,10 @@ fn long_no_change_of_the_spec_loses_data_or_leaves_a_host_unsupervised() {
     cluster.join("cp2", "cp1", &cluster.token("cp1", &[])).ok();
     cluster.client_kubeconfig("cp1");
     cluster.await_ready(2);
-    assert_eq!(cluster.await_leaders_status().feature_level, 6);
+    assert_eq!(
+        cluster.await_leaders_status().feature_level,
+        khactl_model::state::SUPPORTED_LEVEL
+    );
 
     unusable_files_are_refused_before_any_restart(&cluster);
     a_failed_rollout_of_encryption_halts(&cluster);

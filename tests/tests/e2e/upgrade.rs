@@ -10,6 +10,7 @@ use std::time::Duration;
 use khactl_lab::measure::now_us;
 use khactl_lab::oracle::Oracle;
 use khactl_lab::{Signal, VIP};
+use khactl_model::state::SUPPORTED_LEVEL;
 use khactl_model::status::ClusterStatus;
 use khactl_tests::{
     Availability, Cluster, MayFail, MixedCluster, Outcome, SOON, SPEC, Share, Version, Writer,
@@ -294,7 +295,7 @@ fn a_new_leader_writes_only_what_old_hosts_read(mixed: &MixedCluster) {
     let before = cluster.active_spec("cp3");
     let answer = format!("{:?}", cluster.propose_newer_spec("cp1"));
     for part in [
-        "spec.vip.newField requires feature level 6",
+        &format!("spec.vip.newField requires feature level {SUPPORTED_LEVEL}"),
         "cp2 (khad 0.1.0)",
         "khactl upgrade features",
     ] {
@@ -363,8 +364,8 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
     lead(cluster, "cp1", HOSTS);
     for (option, applied, level) in [
         ("--dry-run", false, 0),
-        ("--yes", true, 6),
-        ("--yes", false, 6),
+        ("--yes", true, SUPPORTED_LEVEL),
+        ("--yes", false, SUPPORTED_LEVEL),
     ] {
         let output = cluster.khactl("cp2", &["upgrade", "features", option]).ok();
         assert!(

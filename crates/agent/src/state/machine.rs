@@ -205,6 +205,8 @@ mod tests {
             (2, b"{\"version\":3,"),
             (3, b"{\"version\":4,"),
             (4, b"{\"version\":5,"),
+            (6, b"{\"version\":7,"),
+            (7, b"{\"version\":8,"),
         ] {
             let command = Command::RaiseFeatureLevel {
                 level,

@@ -5,6 +5,12 @@ use khactl_errors::codes;
 use super::{ClusterState, Refused};
 use crate::command::Entry;
 
+/// The highest feature level that this agent supports.
+pub const SUPPORTED_LEVEL: u32 = 7;
+
+/// The feature level at which an existing cluster gets the built-in backup and the trash.
+pub const SAFE_DEFAULTS_LEVEL: u32 = 7;
+
 impl ClusterState {
     /// `host_ids` are the hosts that the proposer found to support the level: a host admitted since then was not asked.
     pub(super) fn raise_feature_level(

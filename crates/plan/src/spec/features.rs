@@ -1,6 +1,6 @@
 //! Feature levels: what agents may write, so that every agent of the cluster can read it.
 //!
-//! Levels 0 to 5 are what khactl 0.1.0 to 0.6.0 read. The cluster's level is replicated state, and only goes up.
+//! Levels 0 to 6 are what khactl 0.1.0 to 0.7.0 read. The cluster's level is replicated state, and only goes up.
 
 mod released_fields;
 mod requirement;
@@ -9,10 +9,8 @@ use khactl_errors::codes;
 use khactl_model::status::{ClusterStatus, Problem};
 use std::collections::BTreeMap;
 
+pub use khactl_model::state::SUPPORTED_LEVEL;
 pub use requirement::{Requirement, requirement, spec_requirement};
-
-/// The highest level that this agent supports.
-pub const SUPPORTED_LEVEL: u32 = 6;
 
 /// The hosts that are not known to support `level`, each with the reason: `cp2 (khad 0.1.0)`, `cp3 (not reporting)`.
 pub fn hosts_below(status: &ClusterStatus, level: u32) -> Vec<String> {
@@ -99,11 +97,18 @@ mod tests {
 
     #[test]
     fn older_and_silent_hosts_are_named_with_the_command_to_run() {
-        let mixed = status(0, &[("0.7.0", Some(6)), ("0.3.0", Some(2)), ("", None)]);
+        let mixed = status(
+            0,
+            &[
+                ("0.8.0", Some(SUPPORTED_LEVEL)),
+                ("0.3.0", Some(2)),
+                ("", None),
+            ],
+        );
         let [versions, level] = &advisories(&mixed)[..] else {
             panic!("{:?}", advisories(&mixed));
         };
-        assert!(versions.text.ends_with("0.3.0 on cp2; 0.7.0 on cp1"));
+        assert!(versions.text.ends_with("0.3.0 on cp2; 0.8.0 on cp1"));
         assert_eq!(
             level.advice,
             "upgrade and start khad on cp2 (khad 0.3.0), cp3 (not reporting), then run `khactl upgrade features`"
@@ -112,10 +117,10 @@ mod tests {
 
     #[test]
     fn an_upgraded_cluster_is_advised_to_raise_its_level_until_it_has() {
-        let hosts = [("0.7.0", Some(6)); 3];
-        let advised = advisories(&status(5, &hosts));
+        let hosts = [("0.8.0", Some(SUPPORTED_LEVEL)); 3];
+        let advised = advisories(&status(SUPPORTED_LEVEL - 1, &hosts));
         assert_eq!(advised.len(), 1);
         assert!(advised[0].advice.starts_with("run `khactl upgrade"));
-        assert_eq!(advisories(&status(6, &hosts)), []);
+        assert_eq!(advisories(&status(SUPPORTED_LEVEL, &hosts)), []);
     }
 }

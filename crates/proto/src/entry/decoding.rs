@@ -5,7 +5,9 @@ use khactl_model::command::{
     RestoreStep, SealedCa, SetEtcdStage, StepState,
 };
 use khactl_model::component::ComponentName;
-use khactl_model::state::{BackupRecord, DrillRecord, DrillResult, EtcdStage, NodeCommand, Origin};
+use khactl_model::state::{
+    BackupRecord, DrillRecord, DrillResult, EtcdStage, NodeCommand, Origin, SUPPORTED_LEVEL,
+};
 use prost::Message;
 
 use super::error::{EntryError, field};
@@ -16,7 +18,7 @@ use crate::v1::{self, entry::Command as Wire};
 /// Decodes an entry of the log.
 ///
 /// # Errors
-/// A version or command that this agent does not know, or a damaged entry.
+/// A version, command or feature level that this agent does not know, or a damaged entry.
 pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
     let wire = v1::Entry::decode(bytes).map_err(EntryError::Malformed)?;
     if wire.version == 0 || wire.version > ENTRY_VERSION {
@@ -152,8 +154,9 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
         | Wire::RaiseBeyondLevelTwo(r)
         | Wire::RaiseBeyondLevelThree(r)
         | Wire::RaiseBeyondLevelFour(r)
-        | Wire::RaiseBeyondLevelFive(r) => Command::RaiseFeatureLevel {
-            level: r.level,
+        | Wire::RaiseBeyondLevelFive(r)
+        | Wire::RaiseBeyondLevelSix(r) => Command::RaiseFeatureLevel {
+            level: supported_level(r.level)?,
             host_ids: r.host_ids,
         },
         Wire::BeginOperation(o) => Command::BeginOperation {
@@ -198,4 +201,11 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
         at_ms: wire.at_ms,
         command,
     })
+}
+
+fn supported_level(level: u32) -> Result<u32, EntryError> {
+    if level > SUPPORTED_LEVEL {
+        return Err(EntryError::Level { found: level });
+    }
+    Ok(level)
 }

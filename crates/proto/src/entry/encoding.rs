@@ -174,6 +174,9 @@ pub fn encode(entry: &Entry) -> Vec<u8> {
         Command::PauseOperation { operation, paused } => {
             Wire::PauseOperation(v1::PauseOperation { operation, paused })
         }
+        Command::RaiseFeatureLevel { level, host_ids } if level > 6 => {
+            Wire::RaiseBeyondLevelSix(v1::RaiseFeatureLevel { level, host_ids })
+        }
         Command::RaiseFeatureLevel { level, host_ids } if level > 5 => {
             Wire::RaiseBeyondLevelFive(v1::RaiseFeatureLevel { level, host_ids })
         }

@@ -1,5 +1,7 @@
 //! Errors of decoding a log entry.
 
+use khactl_model::state::SUPPORTED_LEVEL;
+
 use super::ENTRY_VERSION;
 
 /// Why bytes are not a log entry that this agent can apply.
@@ -18,6 +20,12 @@ pub enum EntryError {
         "reading a log entry: it contains a command that this khad does not know; upgrade khad on this host"
     )]
     Unknown,
+    /// Raises the feature level above what this agent supports.
+    #[error(
+        "reading a log entry: it raises the feature level to {found}, and this khad supports up \
+         to {SUPPORTED_LEVEL}; upgrade khad on this host"
+    )]
+    Level { found: u32 },
     /// A field has an invalid value.
     #[error("reading a log entry: field {field} has the invalid value `{value}`")]
     Field { field: &'static str, value: String },

@@ -196,6 +196,23 @@ fn each_feature_level_is_raised_by_its_own_kind_of_entry() {
     assert!(matches!(kind(4), Wire::RaiseBeyondLevelThree(_)));
     assert!(matches!(kind(5), Wire::RaiseBeyondLevelFour(_)));
     assert!(matches!(kind(6), Wire::RaiseBeyondLevelFive(_)));
+    assert!(matches!(kind(7), Wire::RaiseBeyondLevelSix(_)));
+}
+
+#[test]
+fn a_feature_level_that_this_agent_does_not_support_is_refused() {
+    let level = khactl_model::state::SUPPORTED_LEVEL + 1;
+    let entry = Entry {
+        actor: "root@cp1".into(),
+        at_ms: 5,
+        command: Command::RaiseFeatureLevel {
+            level,
+            host_ids: vec![1],
+        },
+    };
+    let error = decode(&encode(&entry)).unwrap_err();
+    assert_eq!(error, EntryError::Level { found: level });
+    assert!(error.to_string().ends_with("upgrade khad on this host"));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use khactl_model::state::SUPPORTED_LEVEL;
 use khactl_tests::{
     Cluster, Fencing, LONG, MayFail, MixedCluster, NodeLoss, SPEC, StatefulWriter, Version, Writer,
     until, with_service_ports,
@@ -145,7 +146,9 @@ fn upgrade_without_restarts(mixed: &MixedCluster, released: Version, application
         cluster
             .khactl("cp1", &["upgrade", "features", "--yes"])
             .ok();
-        cluster.await_status("the level is 6", |status| status.feature_level == 6);
+        cluster.await_status("the level is raised", |status| {
+            status.feature_level == SUPPORTED_LEVEL
+        });
     });
     upgrade("n2");
 

@@ -310,6 +310,9 @@ const LEVEL_5_FIELDS: Sections = &[
     ("metricsServer", &["minVersion"]),
 ];
 
+/// The fields that level 6 adds.
+const LEVEL_6_FIELDS: Sections = &[("etcd", &["compareEvery"]), ("nodes", &["apiKeepalive"])];
+
 /// The path of the first field at or below `section` that `level` does not read.
 pub(super) fn newer_field(level: usize, section: &str, value: &Value) -> Option<String> {
     if let Value::Array(items) = value {
@@ -324,6 +327,7 @@ pub(super) fn newer_field(level: usize, section: &str, value: &Value) -> Option<
             LEVEL_3_FIELDS,
             LEVEL_4_FIELDS,
             LEVEL_5_FIELDS,
+            LEVEL_6_FIELDS,
         ]
         .into_iter()
         .take(level + 1)

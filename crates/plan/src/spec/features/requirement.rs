@@ -2,7 +2,7 @@
 
 use khactl_model::command::{Command, KeyCommand, OperationKind};
 use khactl_model::manifests::ManifestCommand;
-use khactl_model::state::Role;
+use khactl_model::state::{Role, SUPPORTED_LEVEL};
 use serde_json::Value;
 
 use super::released_fields::newer_field;
@@ -101,9 +101,9 @@ fn operation_requirement(kind: OperationKind, entry_level: u32) -> Option<Requir
 /// The level that a stored spec requires. It checks the text, because a newer agent may forward fields that this one lacks.
 pub fn spec_requirement(yaml: &str) -> Option<Requirement> {
     let Ok(tree) = serde_saphyr::from_str::<Value>(yaml) else {
-        return Some(Requirement::new(6, "a spec that is not YAML"));
+        return Some(Requirement::new(SUPPORTED_LEVEL, "a spec that is not YAML"));
     };
-    for (released, level) in [(5, 6), (4, 5), (3, 4), (2, 3), (1, 2)] {
+    for (released, level) in [(6, 7), (5, 6), (4, 5), (3, 4), (2, 3), (1, 2)] {
         if let Some(feature) = newer_field(released, "", &tree) {
             return Some(Requirement::new(level, feature));
         }
@@ -224,21 +224,23 @@ mod tests {
             (3, "spec.failover"),
             (3, "spec.vip.track"),
             (3, "spec.nodes.kubelet"),
-            (6, "spec.nodes.kubelet.config"),
-            (6, "spec.nodes.pools.gpu.containerd.runtimes.a.newField"),
-            (6, "spec.nodes.registries.quay.newField"),
-            (6, "spec.vip.newField"),
+            (7, "spec.nodes.kubelet.config"),
+            (7, "spec.nodes.pools.gpu.containerd.runtimes.a.newField"),
+            (7, "spec.nodes.registries.quay.newField"),
+            (7, "spec.vip.newField"),
             (5, "spec.failover.earlyElection"),
             (5, "spec.addons.metricsServer.minVersion"),
             (6, "spec.controlPlane.etcd.compareEvery"),
+            (6, "spec.nodes.apiKeepalive"),
+            (7, "spec.backup.builtIn"),
             (4, "spec.addons.localStorage"),
             (4, "spec.addons.networkPolicy"),
             (4, "spec.nodes.fencing.powerOnCommand"),
-            (6, "spec.network.podCidr.v4"),
-            (6, "spec.backup.targets.config.newField"),
-            (6, "spec.nodes.newField"),
-            (6, "spec.balancer.limits.cpu"),
-            (6, "spec.addons.coredns.resources.limits.connections"),
+            (7, "spec.network.podCidr.v4"),
+            (7, "spec.backup.targets.config.newField"),
+            (7, "spec.nodes.newField"),
+            (7, "spec.balancer.limits.cpu"),
+            (7, "spec.addons.coredns.resources.limits.connections"),
         ] {
             let nest = |inner, key| format!("{{{key}: {inner}}}");
             let yaml = path.rsplit('.').fold("1".to_owned(), nest);
@@ -258,7 +260,10 @@ mod tests {
                 "spec.nodes.registryMirrors.quay",
             ),
         ] {
-            assert_eq!(spec_requirement(yaml), Some(Requirement::new(6, feature)));
+            assert_eq!(
+                spec_requirement(yaml),
+                Some(Requirement::new(SUPPORTED_LEVEL, feature))
+            );
         }
     }
 
