@@ -202,6 +202,13 @@ fn value(scalar: Scalar<'_>) -> Result<String, Refusal> {
              the text ~, write \"~\" to keep it.",
         ));
     }
+    if scalar.plain && matches!(scalar.text, "null" | "Null" | "NULL") {
+        return Err(Refusal::secret(
+            "is null, which is not a value for a flag",
+            "Remove the entry, or write a value. If the cluster already runs with the text null, \
+             write it in quotes to keep it.",
+        ));
+    }
     scalars::text(scalar)
 }
 
@@ -239,7 +246,7 @@ fn listed_flags(r: &mut Reader, items: &[Node], path: &str) -> BTreeMap<String, 
         let flag = if matches!(item.value, Value::Map(_)) {
             let entry = r.entries(Some(item), item_path, Some(known));
             let name = r.required(&entry, "name", ADVICE, scalars::argument_name);
-            name.zip(r.required(&entry, "value", ADVICE, scalars::text))
+            name.zip(r.required(&entry, "value", ADVICE, value))
         } else {
             r.positions.record(&item_path, item.position);
             r.scalar(item, &item_path, |scalar| {
@@ -349,6 +356,54 @@ mod tests {
                 matches!(&problems[..], [only] if only.path.ends_with(path)),
                 "{line}: {problems:?}"
             );
+        }
+    }
+
+    /// Each section that has flags, with `flags` as its `extraArgs`.
+    fn sections_with(flags: &str) -> Vec<String> {
+        let kubelet = format!("kubelet: {{extraArgs: {flags}}}");
+        let nodes = [format!("pools: {{a: {{{kubelet}}}}}"), kubelet]
+            .map(|fields| format!("etcd: {{}}\n  nodes: {{bundle: /n, {fields}}}"));
+        ["apiServer", "controllerManager", "scheduler", "etcd"]
+            .map(|component| format!("{component}: {{extraArgs: {flags}}}"))
+            .into_iter()
+            .chain(nodes)
+            .collect()
+    }
+
+    #[test]
+    fn a_null_flag_is_refused_in_every_section_and_form() {
+        for (flags, message) in [
+            ("{a: null}", "is null"),
+            ("{a: NULL}", "is null"),
+            ("{a: [b, null]}", "is null"),
+            ("[{name: a, value: Null}]", "is null"),
+            ("[{name: a, value: null}]", "is required"),
+        ] {
+            for line in sections_with(flags) {
+                let problems = parse(&line).unwrap_err().problems;
+                assert!(
+                    matches!(&problems[..], [only] if only.message.contains(message)),
+                    "{line}: {problems:?}"
+                );
+            }
+        }
+    }
+
+    /// Every release stored the text in quotes, as this version does.
+    #[test]
+    fn a_stored_spec_with_the_text_null_opens_and_can_be_changed() {
+        for flags in ["{a: 'null'}", "{a: [b, 'NULL']}", "[a=null]"] {
+            for line in sections_with(flags) {
+                let stored = parse(&line).unwrap().to_yaml();
+                assert!(stored.to_lowercase().contains("\"null\""), "{stored}");
+                assert_eq!(
+                    ClusterSpec::parse_stored(&stored).unwrap().to_yaml(),
+                    stored
+                );
+                let changed = ClusterSpec::parse(&stored.replace("v1.34.3", "v1.34.4")).unwrap();
+                assert_eq!(changed.to_yaml().replace("v1.34.4", "v1.34.3"), stored);
+            }
         }
     }
 
