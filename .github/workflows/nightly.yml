@@ -46,7 +46,7 @@ jobs:
         # The minor versions that upstream supports. Each runs in its newest patch release.
         minor: ["1.35", "1.36", "1.37"]
         # New clusters get etcd 3.6, and upgraded ones may still have 3.5.
-        etcd: ["3.6.17"]
+        etcd: ["3.6.18"]
         include:
           - {minor: "1.35", etcd: "3.5.30"}
     uses: ./.github/workflows/run.yml

@@ -17,8 +17,8 @@ pub const DEFAULT_METRICS_SERVER: &str = "v0.9.0";
 /// The first minor version of Kubernetes for which khactl recommends [`DEFAULT_COREDNS`] and [`DEFAULT_METRICS_SERVER`].
 pub const DEFAULT_COREDNS_SINCE: u16 = 34;
 
-const ETCD_3_5: &str = "3.5.36";
-const ETCD_3_6: &str = "3.6.17";
+const ETCD_3_5: &str = "3.5.37";
+const ETCD_3_6: &str = "3.6.18";
 const CGROUP_V2: Option<&str> = Some(
     "need cgroup v2 unless failCgroupV1 is false, and their support for containerd 1.x is deprecated",
 );
@@ -123,9 +123,9 @@ pub struct EtcdMinor {
 #[rustfmt::skip]
 pub const ETCD: [EtcdMinor; 4] = [
     EtcdMinor { number: 4, consistent: 0, watch_progress: 31, upgradable: 0,  recommended: 0,  newest: 0 },
-    EtcdMinor { number: 5, consistent: 3, watch_progress: 13, upgradable: 32, recommended: 36, newest: 36 },
-    EtcdMinor { number: 6, consistent: 0, watch_progress: 0,  upgradable: 11, recommended: 17, newest: 17 },
-    EtcdMinor { number: 7, consistent: 0, watch_progress: 0,  upgradable: 0,  recommended: 4,  newest: 4 },
+    EtcdMinor { number: 5, consistent: 3, watch_progress: 13, upgradable: 32, recommended: 37, newest: 37 },
+    EtcdMinor { number: 6, consistent: 0, watch_progress: 0,  upgradable: 11, recommended: 18, newest: 18 },
+    EtcdMinor { number: 7, consistent: 0, watch_progress: 0,  upgradable: 0,  recommended: 5,  newest: 5 },
 ];
 
 impl EtcdMinor {

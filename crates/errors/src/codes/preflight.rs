@@ -192,7 +192,7 @@ sections! {
             "The bundle cannot be executed: its file system is mounted `noexec`, or `etcd --version` fails.",
             "Remount the file system with `exec`, move the bundle, or allow its binaries in the host's security policy.";
         ETCD_KNOWN_BUGS = "KHA1171",
-            "Warning: the bundle's etcd is older than 3.5.36, 3.6.17 or 3.7.4, and has [known bugs](getting-started/bundles.md#etcd-versions).",
+            "Warning: the bundle's etcd is older than 3.5.37, 3.6.18 or 3.7.5, and has [known bugs](getting-started/bundles.md#etcd-versions).",
             "Recreate the bundle with the newest etcd patch release.";
         ETCD_LACKS_WATCH_PROGRESS = "KHA1172",
             "Warning: the bundle's etcd is older than 3.4.31 or 3.5.13, so API servers cannot serve consistent reads from their \

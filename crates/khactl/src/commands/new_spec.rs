@@ -588,8 +588,8 @@ mod tests {
                 "3.6.7",
                 false,
             ),
-            ("v1.33.4", None, "v1.33.4", "3.5.36", false),
-            ("v1.37.4", None, "v1.37.4", "3.6.17", false),
+            ("v1.33.4", None, "v1.33.4", "3.5.37", false),
+            ("v1.37.4", None, "v1.37.4", "3.6.18", false),
         ] {
             let expected = Bundle {
                 path: store.join(name),

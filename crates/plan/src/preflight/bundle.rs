@@ -162,19 +162,20 @@ mod tests {
         let [bad, bugs, progress] =
             ["KHA1152", "KHA1171", "KHA1172"].map(|code| (Level::Warning, code));
         for (etcd, expected) in [
-            ("3.5.36", fine),
-            ("v3.6.17", fine),
+            ("3.5.37", fine),
+            ("v3.6.18", fine),
             ("3.4.31", fine),
             ("v3.6.0-rc.1", &[bugs]),
-            ("3.6.16", &[bugs]),
-            ("3.5.35", &[bugs]),
+            ("3.6.17", &[bugs]),
+            ("3.5.36", &[bugs]),
+            ("3.7.4", &[bugs]),
             ("3.5.13", &[bugs]),
             ("3.5.12", &[bugs, progress]),
             ("3.5.3", &[bugs, progress]),
             ("3.5.2", &[bad, bugs, progress]),
             ("3.4.30", &[progress]),
             ("3.3.27", &[(Level::Blocking, "KHA1151")]),
-            ("3.7.4", fine),
+            ("3.7.5", fine),
             ("3.8.0", &[(Level::Blocking, "KHA1154")]),
             ("none", &[(Level::Blocking, "KHA1151")]),
         ] {
@@ -193,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_binary_of_another_release_is_reported_except_kubectl() {
-        let found = check(&bundle("3.5.36", "v1.29.9"));
+        let found = check(&bundle("3.5.37", "v1.29.9"));
         assert!(
             found[0]
                 .finding

@@ -13,9 +13,11 @@ const UNDECLARED: &str = "v1.34.3";
 const CONTAINERD: &str = "2.3.5";
 const RUNC: &str = "1.4.3";
 /// Each default, and the one before it.
-const ETCD: [(&str, &str); 4] = [
+const ETCD: [(&str, &str); 6] = [
+    ("3.5.37", "3.5.36"),
     ("3.5.36", "3.5.33"),
     ("3.5.33", "3.5.30"),
+    ("3.6.18", "3.6.17"),
     ("3.6.17", "3.6.14"),
     ("3.6.14", "3.5.30"),
 ];
@@ -121,8 +123,11 @@ mod tests {
             etcd: version.to_owned(),
         };
         let url = "/etcd-io/etcd/";
-        assert_eq!(tried(etcd("3.5.36"), url, false), "3.5.33 3.5.30");
-        assert_eq!(tried(etcd(DEFAULT_ETCD), url, false), "3.6.14 3.5.30");
+        assert_eq!(tried(etcd("3.5.37"), url, false), "3.5.36 3.5.33 3.5.30");
+        assert_eq!(
+            tried(etcd(DEFAULT_ETCD), url, false),
+            "3.6.17 3.6.14 3.5.30"
+        );
         assert_eq!(tried(etcd(DEFAULT_ETCD), url, true), "");
         assert_eq!(tried(etcd(DEFAULT_ETCD), "/release/", false), "");
 

@@ -118,8 +118,8 @@ mod tests {
             shown.collect::<Vec<_>>().join(", ")
         };
         for (version, bundle, expected) in [
-            ("v1.34.3", "STORE/v1.34.3", "v1.34.3 3.5.36 own"),
-            ("v1.34", "STORE/v1.34.3/", "v1.34.3 3.5.36 own"),
+            ("v1.34.3", "STORE/v1.34.3", "v1.34.3 3.5.37 own"),
+            ("v1.34", "STORE/v1.34.3/", "v1.34.3 3.5.37 own"),
             ("v1.34.3", "STORE/v1.34.3-etcd-3.6.7", "v1.34.3 3.6.7 own"),
             ("v1.33.4", "STORE/v1.33.4", ""),
             ("v1.34.4", "STORE/v1.34.3", ""),
@@ -129,7 +129,7 @@ mod tests {
         ] {
             assert_eq!(wanted(version, bundle, ""), expected, "{version} {bundle}");
         }
-        for (etcd, expected) in [("3.5.36", "v1.34.3 3.5.36 own"), ("3.6.7", "")] {
+        for (etcd, expected) in [("3.5.37", "v1.34.3 3.5.37 own"), ("3.6.7", "")] {
             let comment = format!("# khactl bundle create --etcd {etcd} --out a");
             assert_eq!(wanted("v1.34.3", "STORE/v1.34.3", &comment), expected);
         }
