@@ -1,5 +1,7 @@
 //! Reads the StatefulSets' Pods from etcd while no API server runs.
 
+mod movable;
+
 use khactl_host::HostError;
 use khactl_host::etcd::EtcdClient;
 use khactl_model::nodes::KEY_MARK;
@@ -19,13 +21,15 @@ struct Envelope {
     object: Option<Object>,
 }
 
-/// A Pod or a Node.
+/// A Pod, a Node or a PersistentVolume.
 #[derive(Clone, PartialEq, Message)]
 struct Object {
     #[prost(message, optional, tag = "1")]
     metadata: Option<Metadata>,
     #[prost(bytes = "vec", tag = "2")]
     spec: Vec<u8>,
+    #[prost(bytes = "vec", tag = "3")]
+    status: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -48,6 +52,8 @@ struct Owner {
 
 #[derive(Clone, PartialEq, Message)]
 struct PodSpec {
+    #[prost(message, repeated, tag = "1")]
+    volumes: Vec<movable::Volume>,
     #[prost(string, tag = "10")]
     node_name: String,
 }
@@ -86,12 +92,16 @@ pub(crate) async fn read(etcd: &EtcdClient, prefix: &str) -> Result<StoredPods, 
     Ok(stored)
 }
 
-/// [`read`] for the operator's warnings; empty if khactl runs no nodes.
+/// What the operator's warnings need: the movable Pods, and [`read`] if khactl runs nodes.
 pub(super) async fn of_spec(etcd: &EtcdClient, spec: &ValidSpec) -> Result<StoredPods, HostError> {
-    match storage_prefix(spec).filter(|_| spec.nodes.is_some()) {
-        Some(prefix) => read(etcd, &prefix).await,
-        None => Ok(StoredPods::default()),
+    let mut stored = StoredPods::default();
+    if let Some(prefix) = storage_prefix(spec) {
+        if spec.nodes.is_some() {
+            stored = read(etcd, &prefix).await?;
+        }
+        stored.movable = movable::read(etcd, &prefix).await?;
     }
+    Ok(stored)
 }
 
 fn decode(value: &[u8]) -> Option<Object> {
@@ -116,7 +126,7 @@ fn stateful_pod(value: &[u8]) -> Option<RestoredPod> {
 mod tests {
     use super::*;
 
-    fn field(tag: u8, content: &[u8]) -> Vec<u8> {
+    pub(super) fn field(tag: u8, content: &[u8]) -> Vec<u8> {
         [
             &[tag << 3 | 2, u8::try_from(content.len()).unwrap()],
             content,

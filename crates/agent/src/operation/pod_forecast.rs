@@ -25,8 +25,8 @@ pub(super) async fn warnings(
     stored: &StoredPods,
     known: impl Fn(&str) -> Option<Prospect>,
 ) -> Vec<String> {
-    if stored.pods.is_empty() {
-        return Vec::new();
+    if stored.pods.is_empty() || spec.nodes.is_none() {
+        return Vec::from_iter(forecast::unprotected(stored, |_| false));
     }
     let (mut nodes, mut probes) = (BTreeMap::new(), Vec::new());
     for (name, record) in &state.nodes.records {
@@ -45,18 +45,22 @@ pub(super) async fn warnings(
 }
 
 async fn probe(name: String, address: IpAddr) -> (String, Prospect) {
-    let mut pings = Pings::default();
-    pings.send(address);
-    let answers = knock(address, &[KUBELET_PORT], SLOWDOWN).await == Outcome::Answered
-        || pings.replies().contains(&address);
     (
         name,
-        if answers {
+        if answers(address).await {
             Prospect::Answers
         } else {
             Prospect::Silent
         },
     )
+}
+
+/// Whether a node's kernel answers this host.
+pub(super) async fn answers(address: IpAddr) -> bool {
+    let mut pings = Pings::default();
+    pings.send(address);
+    knock(address, &[KUBELET_PORT], SLOWDOWN).await == Outcome::Answered
+        || pings.replies().contains(&address)
 }
 
 /// What is known if `own` becomes the only member: the others are removed, and the local khanode has been asked.

@@ -64,6 +64,8 @@ pub struct StoredPods {
     pub uids: BTreeSet<String>,
     /// The Nodes that are not seen to have khactl's annotation.
     pub unmarked: BTreeSet<String>,
+    /// The Pods with a claim whose volume is not tied to one node. Only the forecast reads them.
+    pub movable: BTreeSet<String>,
 }
 
 /// A StatefulSet's Pod in the restored data.

@@ -77,6 +77,7 @@ fn stored(pods: &[(&str, &str)]) -> StoredPods {
             .collect(),
         uids: pods.iter().map(|(uid, _)| (*uid).to_owned()).collect(),
         unmarked: set(&["worker"]),
+        movable: set(&[]),
     }
 }
 
@@ -136,6 +137,14 @@ fn the_forecast_names_each_pod_that_may_be_deleted() {
     for (line, (start, end)) in lines.iter().zip(expected) {
         assert!(line.starts_with(start) && line.ends_with(end), "{line}");
     }
+}
+
+#[test]
+fn the_forecast_names_each_movable_pod_that_it_cannot_protect() {
+    let mut pods = stored(&[("a", "n1"), ("b", "worker"), ("local", "worker")]);
+    pods.movable = set(&["a", "b", "of-a-deployment"]);
+    let lines = forecast::warnings(&pods, &[("n1".to_owned(), Prospect::Answers)].into());
+    assert!(lines[1].ends_with(": b, of-a-deployment"), "{lines:?}");
 }
 
 #[test]

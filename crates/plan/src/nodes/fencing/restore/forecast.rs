@@ -1,4 +1,5 @@
-//! Names the Pods that a restore or a recovery will delete, before the operator confirms it.
+//! Names the Pods that a restore or a recovery will delete or cannot protect, before the operator
+//! confirms it.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ pub enum Prospect {
     Removed,
 }
 
-/// One warning for each node that loses its stateful Pods, and one for the Pods that depend on a report.
+/// One warning for each node that loses its stateful Pods, one for the Pods that depend on a report,
+/// and one for those that are [`unprotected`].
 pub fn warnings(stored: &StoredPods, nodes: &BTreeMap<String, Prospect>) -> Vec<String> {
     let (mut deleted, mut awaited) = (BTreeMap::<String, Vec<&str>>::new(), Vec::new());
     let is_worker = |name: &String| stored.unmarked.contains(name) && !nodes.contains_key(name);
@@ -53,7 +55,25 @@ pub fn warnings(stored: &StoredPods, nodes: &BTreeMap<String, Prospect>) -> Vec<
             list(&awaited)
         )
     });
-    deleted.chain(awaited).collect()
+    let is_protected = |name: &str| match stored.pods.get(name) {
+        Some(RestoredPod::Readable { node, .. }) => !is_worker(node),
+        Some(RestoredPod::Encrypted) | None => false,
+    };
+    let unprotected = unprotected(stored, is_protected);
+    deleted.chain(awaited).chain(unprotected).collect()
+}
+
+/// The warning for the Pods that could write to one volume together with their successors.
+pub fn unprotected(stored: &StoredPods, is_protected: impl Fn(&str) -> bool) -> Option<String> {
+    let names = stored.movable.iter().map(String::as_str);
+    let pods: Vec<_> = names.filter(|name| !is_protected(name)).collect();
+    (!pods.is_empty()).then(|| {
+        format!(
+            "khactl cannot keep these Pods from running twice, and their volumes can move between \
+             nodes. If one has been replaced since this data was written, stop its successor first: {}",
+            list(&pods)
+        )
+    })
 }
 
 fn list(pods: &[&str]) -> String {
