@@ -22,6 +22,28 @@ fn long_a_database_beside_a_damaged_log_is_recovered() -> Result<()> {
     })
 }
 
+/// etcd is frozen right after its answer, before it has stored that the write is committed.
+#[test]
+fn long_the_last_acknowledged_write_is_recovered() -> Result<()> {
+    let cluster = Cluster::up("e2etail", 2);
+    cluster.sh(
+        "cp1",
+        "etcd=$(pidof -s etcd); etcdctl put /last acknowledged && kill -STOP $etcd",
+    );
+    for host in ["cp2", "cp1"] {
+        cluster.host(host).kill()?;
+    }
+    cluster.host("cp1").start()?;
+    until("cp1 answers", SOON, || cluster.status("cp1"));
+    let printed = cluster.sh("cp1", "khactl recover --yes 2>&1");
+    for warning in ["may be lost", "the recovery drops"] {
+        assert!(!printed.contains(warning), "{printed}");
+    }
+    let value = cluster.sh("cp1", "etcdctl get /last --print-value-only");
+    assert_eq!(value.trim(), "acknowledged");
+    Ok(())
+}
+
 /// `damage` makes the survivor's log from an earlier copy and the last one.
 fn recover_with_log(name: &str, damage: fn(Vec<u8>, Vec<u8>) -> Vec<u8>) -> Result<()> {
     let cluster = Cluster::up(name, 2);

@@ -6,10 +6,11 @@
 //! etcd/replaced-N    data that was set aside; only an operator deletes it, because it may be the last good copy
 //! ```
 
-mod copy;
+pub(crate) mod copy;
 pub(crate) mod recovery;
 pub(crate) mod replaced;
 pub(crate) mod trial;
+mod wal;
 
 use khactl_host::etcd::Snapshot;
 use khactl_host::files::{self, Attributes, Owner};
@@ -279,6 +280,15 @@ fn copy_tree(from: &Path, to: &Path, owner: Owner) -> io::Result<()> {
     }
     chown(to, Some(owner.uid), Some(owner.gid))?;
     sync(to)
+}
+
+/// Oldest first.
+fn files_in(directory: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
+    let mut paths = entries.collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.extension().is_some_and(|found| found == extension));
+    paths.sort_unstable();
+    Ok(paths)
 }
 
 fn tree_size(path: &Path) -> u64 {

@@ -255,7 +255,14 @@ async fn try_on_copy(
                 drops_log: preview.log_fault.is_some(),
                 warnings: losses::of_data(cluster, &spec, &preview).await,
             },
-            Err(obstacle) => untried(&obstacle.cause),
+            Err(obstacle) => {
+                let (mut trial, dropped) = (
+                    untried(&obstacle.cause),
+                    recovery::dropped_without_trial(agent).await,
+                );
+                trial.warnings.extend(dropped.as_ref().map(losses::of_log));
+                trial
+            }
         },
     )
 }

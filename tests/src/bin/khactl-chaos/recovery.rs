@@ -8,7 +8,7 @@ use khactl_tests::{Cluster, SOON, until};
 use crate::disk::Disk;
 use crate::schedule::Recovery;
 
-/// Returns the survivor's revision: every later write is lost.
+/// Returns the survivor's revision: the later writes that its log lacks are lost.
 pub(crate) fn lose_majority(cluster: &Cluster, recovery: Recovery) -> Result<i64> {
     let (survivor, others) = roles(cluster, recovery);
     cluster.step(&format!(

@@ -87,7 +87,7 @@ impl<'a> Run<'a> {
             let revision = recovery::lose_majority(cluster, planned)?;
             self.report.add(
                 "writes discarded by a recovery",
-                self.secrets.restored_to(revision),
+                self.secrets.recovered_to(revision),
             );
             recovery::recover(cluster, planned)?;
             self.reads.take_stale();

@@ -87,9 +87,19 @@ impl Secrets {
         gaps.max().unwrap_or_default()
     }
 
-    /// Records a restore or a recovery to `revision`, and returns the number of writes that it has undone.
+    /// Records a restore to `revision`, and returns the number of writes that it has undone.
     pub(crate) fn restored_to(&self, revision: i64) -> u64 {
         undo(&mut self.shared.writes(), revision)
+    }
+
+    /// Like [`Self::restored_to`]. The survivor may also have the next write in its log, and then
+    /// keeps it. It has no later one, because that would have told it of the next one's commit.
+    pub(crate) fn recovered_to(&self, revision: i64) -> u64 {
+        let mut writes = self.shared.writes();
+        if let Some(next) = writes.iter().position(|write| is_after(write, revision)) {
+            writes.remove(next);
+        }
+        undo(&mut writes, revision)
     }
 
     /// Compares every acknowledged write with the API.
@@ -135,12 +145,13 @@ fn create(api: &mut Api, name: String) -> Option<Write> {
     })
 }
 
+fn is_after(write: &Write, revision: i64) -> bool {
+    !write.undone && (1..RESTORE_GAP).contains(&(write.revision - revision))
+}
+
 fn undo(writes: &mut [Write], revision: i64) -> u64 {
     let mut count = 0;
-    for write in writes
-        .iter_mut()
-        .filter(|write| !write.undone && (1..RESTORE_GAP).contains(&(write.revision - revision)))
-    {
+    for write in writes.iter_mut().filter(|write| is_after(write, revision)) {
         write.undone = true;
         count += 1;
     }

@@ -1,8 +1,11 @@
 //! Runs a private etcd on a copy of a member's directory. The original is only read.
 
 use khactl_errors::codes;
+use khactl_host::files::Owner;
+use std::io;
 use std::path::Path;
 
+use super::wal::Tail;
 use super::{CONTEXT, MEMBER, copy_tree, create_dir, save_snapshot, tree_size};
 use crate::backup::private_etcd::{DATA, PrivateEtcd};
 use crate::backup::private_process::PrivateProcess;
@@ -17,13 +20,27 @@ pub(super) const DATABASE: &str = "snap/db";
 
 pub(super) struct RunningCopy {
     pub etcd: PrivateEtcd,
+    /// The revision at the log's stored commit index. Later writes may be those of a deposed leader,
+    /// and the former cluster then had other writes at their revisions. It is 0 if it is not known.
+    pub committed_revision: i64,
+    /// Whether the copy's log was marked as committed, and etcd has accepted that.
+    pub has_tail: bool,
+    /// The writes in the log that the copy lacks.
+    pub dropped: Option<DroppedWrites>,
     /// Why the log could not be replayed, so that the copy has only what the database file has.
     pub log_fault: Option<String>,
     work: WorkDir,
 }
 
+/// Writes beyond the log's stored commit index, which may have been acknowledged.
+pub(crate) struct DroppedWrites {
+    pub count: usize,
+    pub cause: String,
+}
+
 impl RunningCopy {
-    /// The database file lacks the newest writes, so it is used alone only if etcd fails with its log.
+    /// Uses the first of these that etcd accepts: the log with its tail committed, the unchanged log,
+    /// and the database file, which lacks the newest writes.
     ///
     /// # Errors
     /// The directory cannot be copied, or etcd can use neither its log nor its database file.
@@ -32,32 +49,47 @@ impl RunningCopy {
         work: WorkDir,
         tools: &EtcdTools,
     ) -> Result<Self, AgentError> {
-        let (data, user) = (work.create_dir(COPY, tools.user)?.join(DATA), tools.user);
-        let (from, size) = (member.to_owned(), tree_size(member));
-        let copied = blocking(move || {
-            create_dir(&data, user).and_then(|()| copy_tree(&from, &data.join(MEMBER), user))
+        let (writes, committable) = count_tail(member).await;
+        let mut dropped = (writes > committable).then(|| DroppedWrites {
+            count: writes - committable,
+            cause: "they follow a change of etcd's members that may not have been committed".into(),
         });
-        copied
-            .await
-            .map_err(|error| io_error(CONTEXT, member, &error))?;
-        let mut etcd = tools.launch(&work, COPY, size, "", &["--force-new-cluster"])?;
-        let (etcd, log_fault) = match etcd.wait_until_ready().await {
-            Ok(()) => (etcd, None),
-            // A lack of memory or disk space is no reason to give up the last writes.
-            Err(fault) if etcd.was_killed() || khactl_plan::blames_host(&fault.cause) => {
-                return Err(fault);
+        let mut replayed = replay(member, &work, tools, false).await?;
+        let (accepts_stored, mut has_tail) = (replayed.is_ok(), false);
+        let mut committed_revision = if let Ok(etcd) = &replayed {
+            revision(etcd).await?
+        } else {
+            // The database has only committed writes.
+            let database = work.path(COPY).join(DATA).join(MEMBER).join(DATABASE);
+            tools.revision_of(&work, &database).await.unwrap_or(0)
+        };
+        if committable > 0 {
+            if let Ok(etcd) = replayed {
+                etcd.stop().await;
             }
+            replayed = replay(member, &work, tools, true).await?;
+            has_tail = replayed.is_ok();
+            if accepts_stored && let Err(fault) = &replayed {
+                dropped = Some(DroppedWrites {
+                    count: writes,
+                    cause: format!("etcd does not start with them: {fault}"),
+                });
+                replayed = replay(member, &work, tools, false).await?;
+            }
+        }
+        let (etcd, log_fault) = match replayed {
+            Ok(etcd) => (etcd, None),
             Err(fault) => {
-                drop(etcd);
-                tracing::warn!(refused = %fault, "etcd cannot replay a copy of its log; trying its database file");
-                (
-                    start_database(member, &work, tools).await?,
-                    Some(fault.cause),
-                )
+                let etcd = start_database(member, &work, tools).await?;
+                (committed_revision, dropped) = (revision(&etcd).await?, None);
+                (etcd, Some(fault))
             }
         };
         Ok(Self {
             etcd,
+            committed_revision,
+            has_tail,
+            dropped,
             log_fault,
             work,
         })
@@ -79,6 +111,61 @@ impl RunningCopy {
             kept_tokens: None,
         })
     }
+}
+
+/// The writes beyond the log's stored commit index, and how many of them can be kept.
+pub(super) async fn count_tail(member: &Path) -> (usize, usize) {
+    let member = member.to_owned();
+    match blocking(move || Tail::read(&member)).await {
+        Ok(tail) => (tail.writes(), tail.committable_writes()),
+        // etcd fails on such a log too, and that failure is reported.
+        Err(error) => {
+            tracing::warn!(%error, "etcd's log cannot be read");
+            (0, 0)
+        }
+    }
+}
+
+pub(super) async fn revision(etcd: &PrivateEtcd) -> Result<i64, AgentError> {
+    Ok(etcd.client.position().await.map_err(etcd_error)?.revision)
+}
+
+/// Starts etcd on a new copy. The inner error says why etcd rejects that data.
+async fn replay(
+    member: &Path,
+    work: &WorkDir,
+    tools: &EtcdTools,
+    with_tail: bool,
+) -> Result<Result<PrivateEtcd, String>, AgentError> {
+    work::remove(&work.path(COPY));
+    let (data, user) = (work.create_dir(COPY, tools.user)?.join(DATA), tools.user);
+    let from = member.to_owned();
+    let copied = blocking(move || {
+        create_dir(&data, user)?;
+        copy_member(&from, &data.join(MEMBER), user, with_tail)
+    });
+    copied
+        .await
+        .map_err(|error| io_error(CONTEXT, member, &error))?;
+    let mut etcd = tools.launch(work, COPY, tree_size(member), "", &["--force-new-cluster"])?;
+    match etcd.wait_until_ready().await {
+        Ok(()) => Ok(Ok(etcd)),
+        // A lack of memory or disk space is no reason to give up the last writes.
+        Err(fault) if etcd.was_killed() || khactl_plan::blames_host(&fault.cause) => Err(fault),
+        Err(fault) => {
+            tracing::warn!(refused = %fault, with_tail, "etcd cannot replay a copy of its log");
+            Ok(Err(fault.cause))
+        }
+    }
+}
+
+/// Copies a member's directory, and with `with_tail` marks the copy's log as committed.
+pub(super) fn copy_member(from: &Path, to: &Path, user: Owner, with_tail: bool) -> io::Result<()> {
+    copy_tree(from, to, user)?;
+    if with_tail {
+        Tail::read(to)?.commit()?;
+    }
+    Ok(())
 }
 
 /// The failed start may have changed the copy, so this begins again with the original's file.

@@ -1,7 +1,7 @@
 //! Makes a survivor's data that of a cluster with one member. All work is done on copies, and the original is set aside unchanged.
 //!
 //! ```text
-//! copy ─ replay its log, or else read its database file ─ snapshot ─ restore with a higher revision
+//! copy ─ replay its whole log, or else read its database file ─ snapshot ─ restore with a higher revision
 //!   └ without the space or the tools for that: a plain copy, on which etcd itself drops the other members
 //! ```
 
@@ -13,8 +13,8 @@ use khactl_model::state::Host;
 use khactl_plan::nodes::fencing::restore::StoredPods;
 use std::path::{Path, PathBuf};
 
-use super::copy::{DATABASE, RunningCopy};
-use super::{CONTEXT, MEMBER, RECOVERY, copy_tree, replace, size, stage};
+use super::copy::{DATABASE, DroppedWrites, RunningCopy, copy_member, count_tail, revision};
+use super::{CONTEXT, MEMBER, RECOVERY, replace, size, stage};
 use crate::backup::rebuild::{EtcdTools, etcd_error};
 use crate::backup::work::{self, WorkDir, require_space, require_space_with_reserve};
 use crate::backup::{ProgressText, blocking, io_error, managed_spec, stateful_pods};
@@ -28,6 +28,9 @@ const START_BYTES: u64 = 80 << 20;
 /// What a recovery would keep.
 pub(crate) struct Preview {
     pub revision: i64,
+    /// The data is that of the former cluster up to this revision; 0 if that is not known.
+    pub committed_revision: i64,
+    pub dropped: Option<DroppedWrites>,
     /// See [`RecoveryFact::log_fault`].
     pub log_fault: Option<String>,
     pub pods: StoredPods,
@@ -52,17 +55,25 @@ pub(crate) async fn preview(
     if copy.log_fault.is_some() {
         can_bump?;
     }
-    let client = &copy.etcd.client;
-    let revision = client.position().await.map_err(etcd_error)?.revision;
-    let pods = stateful_pods::of_spec(client, spec)
+    let revision = revision(&copy.etcd).await?;
+    let pods = stateful_pods::of_spec(&copy.etcd.client, spec)
         .await
         .map_err(etcd_error);
     copy.etcd.stop().await;
     Ok(pods.map(|pods| Preview {
         revision,
+        committed_revision: copy.committed_revision,
+        dropped: copy.dropped,
         log_fault: copy.log_fault,
         pods,
     }))
+}
+
+/// What a recovery drops if it cannot try a changed log on a copy first.
+pub(crate) async fn dropped_without_trial(agent: &Agent) -> Option<DroppedWrites> {
+    let (count, _) = count_tail(&original(agent)).await;
+    let cause = "they cannot be tried on a copy first".to_owned();
+    (count > 0).then_some(DroppedWrites { count, cause })
 }
 
 /// etcd must be stopped.
@@ -84,11 +95,13 @@ pub(crate) async fn recover(
         revision: 0,
         log_fault: None,
     };
+    let mut with_tail = false;
     let bumped = match prerequisites(agent, spec).await {
         Ok((work, tools)) => {
             let can_bump = check_bump(agent, spec, &work).await;
             let copy = RunningCopy::start(&original(agent), work, &tools).await?;
             fact.log_fault.clone_from(&copy.log_fault);
+            (fact.revision, with_tail) = (copy.committed_revision, copy.has_tail);
             match can_bump {
                 Ok(()) => {
                     Box::pin(stage_bumped(agent, spec, &host, copy, &tools, fact.clone())).await
@@ -108,7 +121,7 @@ pub(crate) async fn recover(
         Err(error) => {
             tracing::warn!(refused = %error, "etcd's revision cannot be bumped; it continues on a plain copy of its data");
             fact.not_bumped = Some(error.cause);
-            let staged = stage_plain(agent, spec, &host, fact).await;
+            let staged = stage_plain(agent, spec, &host, fact, with_tail).await;
             work::remove(&work::partial(&agent.config));
             staged?;
         }
@@ -145,7 +158,7 @@ async fn stage_bumped(
     host: &Host,
     copy: RunningCopy,
     tools: &EtcdTools,
-    mut fact: RecoveryFact,
+    fact: RecoveryFact,
 ) -> Result<(), AgentError> {
     let data = copy.into_snapshot(tools).await?;
     let (peer_url, note) = (host.etcd_peer_url(), ProgressText::default());
@@ -153,7 +166,6 @@ async fn stage_bumped(
     let rebuilt = data
         .rebuild_any_size(tools, spec, (&host.name, &peer_url), &note)
         .await?;
-    fact.revision = data.snapshot_revision;
     stage_with(agent, host, &rebuilt.member, &fact).await
 }
 
@@ -162,6 +174,7 @@ async fn stage_plain(
     spec: &ValidSpec,
     host: &Host,
     mut fact: RecoveryFact,
+    with_tail: bool,
 ) -> Result<(), AgentError> {
     require_room_for_copy(agent, &agent.config.data("etcd"))?;
     let (copy, owner) = (
@@ -169,7 +182,7 @@ async fn stage_plain(
         work::owner_of(ComponentName::Etcd).await?,
     );
     let (from, to) = (original(agent), copy.clone());
-    let copied = blocking(move || copy_tree(&from, &to, owner)).await;
+    let copied = blocking(move || copy_member(&from, &to, owner, with_tail)).await;
     copied.map_err(|error| io_error(CONTEXT, &copy, &error))?;
     // Replaying the log can only add to the database, so the data equals the former cluster's at least this far. etcd's revision
     // after its restart may already include new writes.

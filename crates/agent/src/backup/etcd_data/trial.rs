@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 
-use super::{MEMBER, create_dir, save_snapshot, size};
+use super::{MEMBER, create_dir, files_in, save_snapshot, size};
 use crate::backup::private_etcd::DATA;
 use crate::backup::rebuild::{EtcdTools, SNAPSHOT};
 use crate::backup::work::{WorkDir, require_space};
@@ -85,13 +85,4 @@ fn assemble(
         }
     }
     Ok(())
-}
-
-/// Oldest first.
-fn files_in(directory: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
-    let entries = fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
-    let mut paths = entries.collect::<io::Result<Vec<_>>>()?;
-    paths.retain(|path| path.extension().is_some_and(|found| found == extension));
-    paths.sort_unstable();
-    Ok(paths)
 }

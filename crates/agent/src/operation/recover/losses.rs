@@ -1,9 +1,11 @@
 //! What a recovery will discard. The operator reads it before anything changes.
 
+use khactl_errors::counted;
 use khactl_model::spec::ValidSpec;
 use khactl_plan::maintenance::backup::loss_without_log;
-use khactl_plan::nodes::fencing::restore::is_pruned;
+use khactl_plan::nodes::fencing::restore::{forecast, is_pruned};
 
+use crate::backup::etcd_data::copy::DroppedWrites;
 use crate::backup::etcd_data::recovery::Preview;
 use crate::backup::newer;
 use crate::operation::pod_forecast;
@@ -12,13 +14,35 @@ use crate::state::cluster::Cluster;
 pub(super) async fn of_data(cluster: &Cluster, spec: &ValidSpec, preview: &Preview) -> Vec<String> {
     let (state, fault) = (cluster.state(), preview.log_fault.as_ref());
     let mut lines = Vec::from_iter(fault.map(|fault| loss_without_log(preview.revision, fault)));
-    lines.extend(newer::than_survivor(cluster, spec, preview.revision).await);
+    lines.extend(preview.dropped.as_ref().map(of_log));
+    let committed = preview.committed_revision;
+    let newer = newer::than_survivor(cluster, spec, committed).await;
+    if preview.revision > committed && !newer.is_empty() {
+        lines.push(format!(
+            "the recovery also keeps the later writes in this host's log, up to revision {}. If this \
+             host was cut off before the others were lost, a backup can have other writes at those \
+             revisions",
+            preview.revision
+        ));
+    }
+    lines.splice(0..0, newer);
     if is_pruned(spec, state.feature_level) {
         let known =
             pod_forecast::as_sole_member(&cluster.config, &state, &cluster.record.host_name).await;
         lines.extend(pod_forecast::warnings(spec, &state, &preview.pods, known).await);
+    } else {
+        lines.extend(forecast::unprotected(&preview.pods, |_| false));
     }
     lines
+}
+
+pub(super) fn of_log(dropped: &DroppedWrites) -> String {
+    format!(
+        "the recovery drops {} at the end of etcd's log, which may have been acknowledged. The \
+         original files are kept. The cause: {}",
+        counted(dropped.count, "write", "writes"),
+        dropped.cause
+    )
 }
 
 /// A recovery removes the other members without a drain or a fence.
