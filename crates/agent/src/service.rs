@@ -8,6 +8,7 @@ mod automation;
 mod backup;
 pub(crate) mod backup_copies;
 pub(crate) mod bundle;
+mod calls;
 pub(crate) mod enrol;
 mod hosts;
 mod keys;

@@ -48,6 +48,7 @@ fn required(call: &str) -> Option<Level> {
         | "Admin/RevokeToken"
         | "Backups/Create"
         | "Backups/Drill"
+        | "Calls/Leave"
         | "Hosts/PlanReboot"
         | "Hosts/Reboot"
         | "Hosts/SetMaintenance"

@@ -7,7 +7,7 @@ use khactl_proto::v1::{self, admin_server::Admin};
 use std::pin::Pin;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-use tokio_stream::{Stream, StreamExt, wrappers::ReceiverStream};
+use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use super::{access, tokens};
@@ -15,7 +15,7 @@ use crate::error::AgentError;
 use crate::lifecycle::{reset, shutdown};
 use crate::net;
 use crate::operation::transfer;
-use crate::operation::{ProgressSender, configure, init, join, leave, recover, remove, restart};
+use crate::operation::{configure, init, join, leave, recover, remove, restart};
 use crate::operation::{manifests, upgrade};
 use crate::pki::kubeconfig;
 use crate::preflight;
@@ -32,15 +32,6 @@ pub(crate) struct AdminService {
 }
 
 pub(super) type ProgressStream = Pin<Box<dyn Stream<Item = Result<v1::Progress, Status>> + Send>>;
-
-/// What an operation gets from the call that starts it.
-pub(super) struct Call<R> {
-    pub agent: Arc<Agent>,
-    /// The caller's name in the audit log.
-    pub actor: String,
-    pub request: R,
-    pub progress: ProgressSender,
-}
 
 impl AdminService {
     pub(crate) fn new(agent: Arc<Agent>) -> Self {
@@ -82,55 +73,6 @@ impl AdminService {
                 "create a cluster with `khactl init --vip ADDRESS`, or join one with the command that `khactl token create --print-join-command` prints on a member",
             )
         })
-    }
-
-    /// Runs an operation to completion and streams its progress. The operation continues if the caller disconnects. Its progress
-    /// and its error can quote a component, so they are redacted unless the caller is an admin.
-    pub(super) fn spawn_operation<R, F>(
-        &self,
-        request: Request<R>,
-        name: &'static str,
-        run: impl FnOnce(Call<R>) -> F,
-    ) -> Response<ProgressStream>
-    where
-        F: Future<Output = Result<(), AgentError>> + Send + 'static,
-    {
-        let (sender, receiver) = mpsc::channel(64);
-        let caller = &net::caller(&request);
-        let run = run(Call {
-            agent: Arc::clone(&self.agent),
-            actor: access::actor(&self.agent, caller),
-            request: request.into_inner(),
-            progress: ProgressSender {
-                lines: sender.clone(),
-                client_has_timeout: caller.has_timeout,
-            },
-        });
-        let stopping = self.agent.tasks.stopping();
-        self.agent.tasks.spawn(name, async move {
-            tokio::select! {
-                outcome = run => if let Err(error) = outcome {
-                    tracing::warn!(refused = %error, "{name} failed");
-                    let _ = sender.send(Err(error.into())).await;
-                },
-                () = stopping => {}
-            }
-        });
-        let stream = ReceiverStream::new(receiver);
-        let Some(redactor) = access::redactor(&self.agent, caller) else {
-            return Response::new(Box::pin(stream));
-        };
-        Response::new(Box::pin(stream.map(move |item| match item {
-            Ok(progress) => Ok(v1::Progress {
-                text: redactor.text(&progress.text),
-                ..progress
-            }),
-            Err(status) => {
-                let mut error = AgentError::from_status(name, &status);
-                error.cause = redactor.text(&error.cause);
-                Err(error.into())
-            }
-        })))
     }
 
     /// The caller's name in the audit log.
