@@ -456,6 +456,7 @@ impl Admin for Fake {
             changes,
             notes: vec!["spec.vip.preference names cp9, which is no host".into()],
             drains_nodes: request.spec_yaml == "drains",
+            actor: "root@cp1".into(),
         }))
     }
 

@@ -207,6 +207,7 @@ pub(crate) async fn apply(
         revision,
         notes,
         drains_nodes,
+        actor: actor.to_owned(),
         changes: changes.into_iter().map(to_proto).collect(),
     })
 }

@@ -48,6 +48,7 @@ pub(super) async fn run(
                 name: name.clone(),
                 objects: change.objects.clone(),
                 prune_protected: options.prune_protected,
+                expected_revision: None,
             };
             let answer = agent.connect().await?.apply_manifests(request).await;
             let stored = answer.map_err(|status| failure(agent, APPLY, &status))?;

@@ -19,6 +19,7 @@ pub(super) async fn run(agent: &Agent, args: &RemoveArgs, output: Output) -> Res
     let answer = client.remove(RemoveHostRequest {
         host: args.host.clone(),
         force: args.force,
+        powered_off: false,
     });
     operation::follow("remove", agent, answer, args.timeout, output).await
 }
