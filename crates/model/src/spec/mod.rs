@@ -20,6 +20,7 @@ mod component_fields;
 mod containerd;
 mod endpoint;
 mod etcd_profile;
+mod eviction;
 mod extra_args;
 mod failover;
 mod fencing;
@@ -90,6 +91,7 @@ pub use cluster::{
 pub use containerd::{ContainerdSpec, RuntimeHandler};
 pub use endpoint::Endpoint;
 pub use etcd_profile::EtcdProfile;
+pub use eviction::EvictionThresholds;
 pub use extra_args::ExtraArgs;
 pub use failover::{FailoverSpec, ImpairedHosts, LostNodes};
 pub use fencing::FencingSpec;
