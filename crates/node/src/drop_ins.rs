@@ -154,6 +154,26 @@ pub(crate) fn merge(own: String, spec: Option<&ContainerdSpec>, files: &[File]) 
     toml::to_string(&merged).unwrap_or(own)
 }
 
+/// Makes containerd sync each layer that it unpacks, unless a drop-in says otherwise. After a power
+/// cut it would otherwise keep using empty files.
+pub(crate) fn with_synced_layers(text: &str) -> String {
+    let Ok(mut settings) = toml::from_str::<Table>(text) else {
+        return text.to_owned();
+    };
+    for (plugin, key) in [
+        // Pulls. Up to 2.4, this also makes them bypass the transfer service.
+        (CRI, "image_pull_with_sync_fs"),
+        // Pulls through the transfer service. Older versions ignore it.
+        ("io.containerd.transfer.v1.local", "sync_fs"),
+        // The imports of a bundle's images.
+        ("io.containerd.service.v1.diff-service", "sync_fs"),
+    ] {
+        let own = table(&mut settings, &["plugins", plugin]);
+        own.entry(key).or_insert(Value::Boolean(true));
+    }
+    toml::to_string(&settings).unwrap_or_else(|_| text.to_owned())
+}
+
 fn add_spec(settings: &mut Table, spec: &ContainerdSpec) {
     if let Some(enabled) = spec.selinux {
         table(settings, &["plugins", CRI]).insert("enable_selinux".to_owned(), enabled.into());

@@ -55,7 +55,11 @@ pub(super) fn containerd(
             variables,
             &text,
         ),
-        files: vec![("containerd.toml", text)],
+        // Not in the digest: a running containerd gets it when it restarts for another reason.
+        files: vec![(
+            "containerd.toml",
+            crate::drop_ins::with_synced_layers(&text),
+        )],
     }
 }
 
@@ -192,6 +196,28 @@ fn search_path(inherited: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn synced_layers_do_not_restart_containerd() {
+        let config = Config::below(Path::new("/h"));
+        let platform = Platform::detect(&config);
+        let (desired, current) = (Desired::default(), NodeConfig::default());
+        let manifest = Manifest {
+            kubernetes: String::new(),
+            etcd: String::new(),
+            arch: String::new(),
+            programs: std::collections::BTreeMap::new(),
+        };
+        let launch = containerd(&config, &platform, &desired, &current, &manifest, &[]);
+        assert_eq!(launch.files[0].1.matches("sync_fs = true").count(), 3);
+
+        let directories = crate::chaining::Directories::of(&config, &desired, &current);
+        let text = render::containerd(&config, &platform, "", directories);
+        let variables = proxy::variables(&desired, |name| std::env::var(name).ok());
+        let (name, args) = (launch.spec.name, launch.spec.args);
+        let unsynced = spec(&config, name, &current, args, variables, &text);
+        assert_eq!(launch.spec.digest, unsynced.digest);
+    }
 
     #[test]
     fn only_the_directory_of_iptables_extends_the_search_path() {
