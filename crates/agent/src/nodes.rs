@@ -3,6 +3,7 @@
 pub(crate) mod fence_command;
 pub(crate) mod hub;
 pub(crate) mod local;
+pub(crate) mod trash;
 
 use khactl_errors::codes;
 use khactl_model::automation::{Action, HeldBack, Refusal};

@@ -19,6 +19,7 @@ mod reach;
 mod reboot;
 mod suggestion;
 mod token;
+mod trash;
 mod upgrade;
 
 use std::ffi::OsString;
@@ -59,6 +60,7 @@ pub(crate) use reach::Reach;
 pub use reboot::{MaintenanceArgs, MaintenanceCommand, RebootArgs};
 pub(crate) use suggestion::with_suggestion;
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
+pub use trash::{TrashCommand, TrashPurgeArgs, TrashScope};
 pub use upgrade::{UpgradeArgs, UpgradeCommand, UpgradeTarget};
 
 /// The default path of khad's socket.
@@ -160,6 +162,9 @@ pub enum Command {
     /// Back up and restore the cluster
     #[command(subcommand)]
     Backup(BackupCommand),
+    /// List and purge the deleted local volumes, which their nodes keep for seven days
+    #[command(subcommand)]
+    Trash(TrashCommand),
     /// List, inspect, pause, resume and abort operations
     #[command(subcommand)]
     Operation(OperationCommand),

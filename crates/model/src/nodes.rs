@@ -7,6 +7,7 @@ mod pulls;
 mod reach;
 mod status;
 mod sync;
+pub mod trash;
 
 pub use configs::NodeConfigs;
 pub use facts::{NODE_SILENT_MS, NodeFacts, NodeObject};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use khactl_model::automation::ActionGate;
+use khactl_model::automation::{ActionGate, HeldBack};
 use khactl_model::event::Event;
 use khactl_model::nodes::EVENTS_MAX;
 use serde::{Deserialize, Serialize};
@@ -54,6 +54,15 @@ pub(crate) async fn record_all(node: Arc<Node>, mut events: mpsc::Receiver<Event
     while let Some(event) = events.recv().await {
         record(&node, event);
     }
+}
+
+/// Replaces the held actions of one gate. `is_own` tells them from those of the other gate.
+pub(crate) fn report_held_back(node: &Node, held: Vec<HeldBack>, is_own: impl Fn(&str) -> bool) {
+    node.update_report(|report| {
+        report.held_back.retain(|one| !is_own(&one.action));
+        report.held_back.extend(held);
+        report.held_back.sort_by(|a, b| a.action.cmp(&b.action));
+    });
 }
 
 pub(crate) fn confirm_pause(node: &Node) {

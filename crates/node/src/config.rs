@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use khactl_daemons::khanode::Arguments;
-use khactl_model::nodes::{NODE_DATA_DIR, NODE_SOCKET};
+use khactl_model::nodes::{NODE_DATA_DIR, NODE_SOCKET, trash};
 use khactl_model::state::Host;
 use serde::Deserialize;
 
@@ -100,6 +100,11 @@ impl Config {
 
     pub(crate) fn kubelet(&self, below: &str) -> PathBuf {
         self.host("var/lib/kubelet").join(below)
+    }
+
+    /// The directory of the local volumes.
+    pub(crate) fn volumes(&self) -> PathBuf {
+        self.host(trash::VOLUMES.trim_start_matches('/'))
     }
 
     /// The container runtime's state, which a reboot clears.

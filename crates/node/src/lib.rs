@@ -39,6 +39,7 @@ mod standard_socket;
 mod state;
 mod store;
 mod tool;
+mod trash;
 pub mod volumes;
 
 pub use daemon::main;

@@ -41,6 +41,7 @@ pub(crate) async fn call<T>(
 pub(crate) async fn run(node: Arc<Node>) {
     let mut leader: Option<String> = None;
     let mut failures = 0_u32;
+    let mut answers = JoinSet::new();
     loop {
         let endpoints = node.current().desired.trust.endpoints;
         let mut queue: VecDeque<String> = leader.take().into_iter().chain(endpoints).collect();
@@ -49,7 +50,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             if !tried.insert(endpoint.clone()) {
                 continue;
             }
-            let outcome = Box::pin(session(&node, &endpoint)).await;
+            let outcome = Box::pin(session(&node, &endpoint, &mut answers)).await;
             let mut answered = false;
             node.contact.send_modify(|contact| {
                 answered = contact.channel.take().is_some();
@@ -162,7 +163,7 @@ fn with_report(
 }
 
 /// Talks to one member for as long as it leads. Returns the endpoint to connect to next.
-async fn session(node: &Node, endpoint: &str) -> Result<String> {
+async fn session(node: &Arc<Node>, endpoint: &str, answers: &mut JoinSet<()>) -> Result<String> {
     let trust = node.current().desired.trust;
     if credentials::agent_is_due(node, &trust) {
         let renewed = renew_agent(node, endpoint).await;
@@ -201,6 +202,17 @@ async fn session(node: &Node, endpoint: &str) -> Result<String> {
             membership.desired = parse_desired(&answer.desired_json)?;
             check_successor(&trust, &membership.desired.trust)?;
             reboot_from = membership.desired.reboot_from.take();
+        }
+        if let Some(task) = answer.trash_task {
+            request.trash_id = answer.trash_id;
+            while answers.try_join_next().is_some() {}
+            let (node, leader) = (Arc::clone(node), channel.clone());
+            answers.spawn(crate::trash::requests::answer(
+                node,
+                leader,
+                answer.trash_id,
+                task,
+            ));
         }
         if answer.events_recorded {
             node.update_report(|next| next.events.retain(|event| !report.events.contains(event)));

@@ -33,7 +33,8 @@ const KUBELET_ENTRIES: [&str; 16] = [
     "pod_status_manager_state",
     "graceful_node_shutdown_state",
 ];
-const DATA_ENTRIES: [&str; 19] = [
+const DATA_ENTRIES: [&str; 20] = [
+    crate::trash::AGES,
     crate::automation::FILE,
     CONSENT,
     crate::saved_images::INDEX,
@@ -101,6 +102,7 @@ pub(crate) async fn run(node: &Node, force: bool, logs: bool) -> Result<Vec<Stri
     namespaces::release(config);
     let mut kept = Box::pin(khactl_overlay::remove(&config.overlay(), had_kubelet)).await;
     kept.extend(settings::undo(node).await);
+    kept.extend(crate::trash::close(config));
     let other_network = node.current().desired.network.is_none();
     volumes::remove(&paths).await?;
     node.membership.send_replace(Membership::default());

@@ -30,7 +30,7 @@ use crate::credentials::{self, AGENT_KEY, KUBELET_PEM};
 use crate::error::{Context, Result};
 use crate::preflight::Unmet;
 use crate::state::Node;
-use crate::{automation, bundle, containers, link, preflight};
+use crate::{automation, bundle, containers, link, preflight, trash};
 use observe::Observation;
 
 pub(crate) const ACTIVE: &str = "active.json";
@@ -105,6 +105,7 @@ pub(crate) async fn start(node: &Arc<Node>, tasks: &mut JoinSet<()>) -> Result<(
     tasks.spawn(crate::consent::run(Arc::clone(node)));
     tasks.spawn(link::run(Arc::clone(node)));
     tasks.spawn(bundle::run(Arc::clone(node)));
+    tasks.spawn(trash::run(Arc::clone(node)));
     Ok(())
 }
 
@@ -138,7 +139,8 @@ impl Runtime {
         }
         let permits = Permits::new(&mut self.gate, policy, wall_ms.unsigned_abs());
         let plan = plan_node(desired, facts, &self.history, permits, now_ms());
-        node.update_report(|report| report.held_back = self.gate.held_back(wall_ms.unsigned_abs()));
+        let held = self.gate.held_back(wall_ms.unsigned_abs());
+        automation::report_held_back(node, held, |action| !trash::is_own_action(action));
         plan
     }
 
@@ -293,7 +295,9 @@ fn full_disk(directory: &std::path::Path) -> Option<Problem> {
             "the disk with {} is full, so khanode may be unable to write its files",
             directory.display()
         ),
-        advice: "free space on that file system".to_owned(),
+        advice: "free space on that file system; `khactl trash list --live` shows whether a local \
+                 volume fills it"
+            .to_owned(),
     })
 }
 
@@ -304,7 +308,7 @@ fn process_name(daemon: Daemon) -> ProcessName {
     }
 }
 
-fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     u64::try_from(khactl_sys::clock::boottime().as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use crate::credentials::{self, AGENT_KEY};
 use crate::error::{Context, NodeError};
 use crate::state::{Node, parse_desired};
-use crate::{components, join, preflight, reset};
+use crate::{components, join, preflight, reset, trash};
 
 pub(crate) struct Service {
     node: Arc<Node>,
@@ -141,6 +141,14 @@ impl NodeAgent for Service {
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn trash(
+        &self,
+        request: Request<v1::TrashTask>,
+    ) -> Result<Response<v1::NodeTrash>, Status> {
+        let answer = trash::requests::execute(Arc::clone(&self.node), request.into_inner());
+        Ok(Response::new(answer.await?))
     }
 
     async fn logs(

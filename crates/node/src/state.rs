@@ -50,6 +50,7 @@ pub(crate) struct Node {
     pub(crate) report: watch::Sender<NodeReport>,
     problems: watch::Sender<BTreeMap<&'static str, Vec<Problem>>>,
     pub(crate) transfers: watch::Sender<khactl_bundle::Transfers>,
+    pub(crate) trash_ages: watch::Sender<khactl_plan::node_host::trash::Ages>,
     /// Makes the runtime reconcile now.
     pub(crate) wake: Notify,
     /// The tasks of a joined node. The lock also serializes joins and resets.
@@ -69,6 +70,7 @@ impl Node {
             report: watch::Sender::new(idle_report()),
             problems: watch::Sender::default(),
             transfers: watch::Sender::default(),
+            trash_ages: watch::Sender::default(),
             wake: Notify::new(),
             tasks: Mutex::default(),
             uninterrupted: RwLock::default(),
@@ -215,6 +217,7 @@ fn idle_report() -> NodeReport {
         can_reboot: khactl_host::reboot::is_possible(),
         applies_pulls: true,
         applies_vxlan_port: true,
+        has_trash: true,
         stateful_pods: Some(khactl_model::nodes::StatefulPods::default()),
         imported_id: Some(String::new()),
         ..NodeReport::default()

@@ -11,6 +11,7 @@ mod problems;
 mod selection;
 #[cfg(test)]
 mod tests;
+pub mod trash;
 
 use khactl_model::automation::{Mandate, Permit, kind};
 use khactl_model::facts::Problem;

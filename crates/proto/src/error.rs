@@ -98,6 +98,16 @@ impl Error {
         }
     }
 
+    /// The opposite of [`Self::from_refusal`].
+    pub fn into_refusal(self) -> v1::Refusal {
+        v1::Refusal {
+            code: self.code,
+            doing: self.context,
+            wrong: self.cause,
+            advice: self.advice,
+        }
+    }
+
     /// Converts the details of a status.
     pub fn from_refusal(refusal: v1::Refusal) -> Self {
         Self::new(&refusal.code, refusal.doing, refusal.wrong, refusal.advice)
@@ -106,14 +116,6 @@ impl Error {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        status(
-            error.kind,
-            &v1::Refusal {
-                code: error.code,
-                doing: error.context,
-                wrong: error.cause,
-                advice: error.advice,
-            },
-        )
+        status(error.kind, &error.into_refusal())
     }
 }

@@ -133,7 +133,8 @@ impl Hub {
             .await;
     }
 
-    fn response(
+    /// The answer to a call that is not held.
+    pub(crate) fn response(
         &self,
         node: &(String, String),
         known: &v1::NodeSyncRequest,

@@ -32,6 +32,7 @@ pub(super) enum Level {
 fn required(call: &str) -> Option<Level> {
     Some(match call {
         "Nodes/List"
+        | "Nodes/ListTrash"
         | "Admin/Status"
         | "Admin/Backends"
         | "Admin/ReadJournal"
@@ -86,6 +87,7 @@ fn required(call: &str) -> Option<Level> {
         | "Pools/MoveNode"
         | "Nodes/Fence"
         | "Nodes/CheckFencing"
+        | "Nodes/PurgeTrash"
         | "Upgrades/Plan"
         | "Upgrades/Apply"
         | "Upgrades/RollBack"

@@ -5,6 +5,7 @@ use tonic::{Request, Response, Status};
 
 use super::admin::{AdminService, ProgressStream};
 use crate::nodes::fence_command::CHECK_CONTEXT;
+use crate::nodes::trash;
 use crate::operation::fence;
 use crate::reconcile::nodes::fencing::CONTEXT;
 use crate::status::nodes;
@@ -20,6 +21,36 @@ impl nodes_server::Nodes for AdminService {
             Err(error) => return Err(nodes::explain(&self.agent.config, error).await.into()),
         };
         Ok(Response::new(nodes::list(&member).await?))
+    }
+
+    async fn list_trash(
+        &self,
+        request: Request<v1::ListTrashRequest>,
+    ) -> Result<Response<v1::TrashListing>, Status> {
+        let member = self.member(trash::CONTEXT)?;
+        let (v1::ListTrashRequest { node, live }, purge) = (request.into_inner(), Vec::new());
+        let task = v1::TrashTask { node, live, purge };
+        Ok(Response::new(trash::ask(&member, task).await?))
+    }
+
+    async fn purge_trash(
+        &self,
+        request: Request<v1::PurgeTrashRequest>,
+    ) -> Result<Response<v1::TrashListing>, Status> {
+        let (member, actor) = (self.member(trash::CONTEXT)?, self.actor(&request));
+        let v1::PurgeTrashRequest {
+            node,
+            live,
+            paths: purge,
+        } = request.into_inner();
+        if node.is_empty() || purge.is_empty() {
+            return Err(Status::invalid_argument(
+                "a purge must name a node and its volumes",
+            ));
+        }
+        tracing::info!(actor, node, live, count = purge.len(), "purging volumes");
+        let task = v1::TrashTask { node, live, purge };
+        Ok(Response::new(trash::ask(&member, task).await?))
     }
 
     type FenceStream = ProgressStream;

@@ -6,6 +6,7 @@ mod downloads;
 
 use futures::StreamExt;
 use khactl_errors::codes;
+use khactl_model::nodes::trash::{LISTED_MAX, VOLUMES_PER_MESSAGE};
 use khactl_model::nodes::{NodeReport, STOPPED_HEADER};
 use khactl_model::spec::ValidSpec;
 use khactl_pki::{kubelet_profile, node_agent_profile};
@@ -21,7 +22,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
 use tonic::service::interceptor::InterceptedService;
 use tonic::service::{Interceptor, Routes};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::bundle::{NodeChunks, describe_for_node, pull_for_node};
 use crate::error::AgentError;
@@ -288,9 +289,18 @@ impl NodeService for Service {
                 }
             }
             let check = || require_record(&self.member, &node.0, &node.1);
-            let response = self.hub.hold(&node, &known, || check().is_ok()).await;
+            let trash = &self.member.trash;
+            let response = tokio::select! {
+                response = self.hub.hold(&node, &known, || check().is_ok()) => response,
+                () = trash.arrival(&node.0, known.trash_id) => {
+                    self.hub.response(&node, &known, false)
+                }
+            };
             check()?;
-            if let Some(response) = response {
+            if let Some(mut response) = response {
+                if let Some((id, task)) = trash.next(&node.0, known.trash_id) {
+                    (response.trash_id, response.trash_task) = (id, Some(task));
+                }
                 return Ok(Response::new(response));
             }
         }
@@ -300,6 +310,26 @@ impl NodeService for Service {
             leader: leader.to_string(),
             ..Default::default()
         }))
+    }
+
+    async fn answer_trash(
+        &self,
+        request: Request<Streaming<v1::TrashAnswer>>,
+    ) -> Result<Response<v1::TrashAnswered>, Status> {
+        let (name, _) = require_node(&self.member, &request)?;
+        let mut messages = request
+            .into_inner()
+            .take(1 + LISTED_MAX / VOLUMES_PER_MESSAGE);
+        let first = messages.next().await.transpose()?.unwrap_or_default();
+        let mut answer = first.part.unwrap_or_default();
+        while let Some(message) = messages.next().await {
+            answer
+                .volumes
+                .extend(message?.part.unwrap_or_default().volumes);
+            answer.volumes.truncate(LISTED_MAX);
+        }
+        self.member.trash.answer(&name, first.id, answer);
+        Ok(Response::new(v1::TrashAnswered {}))
     }
 
     async fn sign_kubelet(

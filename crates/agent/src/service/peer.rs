@@ -321,6 +321,15 @@ impl Peer for PeerService {
         )?))
     }
 
+    async fn ask_trash(
+        &self,
+        request: Request<v1::TrashTask>,
+    ) -> Result<Response<v1::TrashListing>, Status> {
+        self.caller(&request)?;
+        let listing = crate::nodes::trash::ask_here(&self.member, request.get_ref()).await?;
+        Ok(Response::new(listing))
+    }
+
     type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogChunk, Status>> + Send>>;
 
     async fn logs(

@@ -51,6 +51,7 @@ pub struct Member {
     pub task_log: TaskLog,
     /// What this host has observed of the nodes while it leads.
     pub nodes: tokio::sync::watch::Sender<khactl_model::nodes::NodeFacts>,
+    pub(crate) trash: crate::nodes::trash::Tasks,
 }
 
 impl Gatekeeper for Member {
@@ -85,6 +86,7 @@ impl Member {
             membership: MembershipStatus::default(),
             backup: BackupView::default(),
             nodes: tokio::sync::watch::Sender::default(),
+            trash: crate::nodes::trash::Tasks::default(),
         }
     }
 

@@ -21,7 +21,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Manage access and keys", "user context certs encryption"),
     (
         "Back up, recover and remove",
-        "backup repair recover leave remove reset",
+        "backup trash repair recover leave remove reset",
     ),
     ("Other commands", "lab version completion"),
 ];

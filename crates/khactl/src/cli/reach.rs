@@ -2,8 +2,8 @@
 
 use super::{
     BackupCommand, CertsCommand, Command, ConfigCommand, EncryptionCommand, EtcdCommand,
-    ManifestsCommand, NodeCommand, OperationCommand, TokenCommand, UpgradeCommand, UserCommand,
-    VipCommand,
+    ManifestsCommand, NodeCommand, OperationCommand, TokenCommand, TrashCommand, UpgradeCommand,
+    UserCommand, VipCommand,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +61,7 @@ impl Command {
             | Self::Backup(BackupCommand::List(_))
             | Self::Operation(OperationCommand::List | OperationCommand::Show { .. })
             | Self::Token(TokenCommand::List)
+            | Self::Trash(TrashCommand::List(_))
             | Self::Manifests(
                 ManifestsCommand::Diff { .. }
                 | ManifestsCommand::Get { .. }

@@ -106,7 +106,7 @@ fn wanted(words: &[String]) -> Option<(Names, ArgMatches)> {
         }
         ("logs", "component") => Names::Logs,
         ("restart", "component") => Names::Components,
-        ("node", "node" | "name") => Names::Nodes,
+        ("node", "node" | "name") | ("trash", "node") => Names::Nodes,
         ("reboot", "hosts") | ("remove" | "maintenance" | "events", "host") => Names::Hosts,
         ("logs" | "restart" | "repair" | "etcd" | "vip" | "leader", "host") => Names::Members,
         _ => return None,

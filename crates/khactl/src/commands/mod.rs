@@ -47,6 +47,7 @@ mod status;
 mod support_bundle;
 mod token;
 mod transfer;
+mod trash;
 mod upgrade;
 mod user;
 mod version;
@@ -94,6 +95,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Repair(args) => block_on(maintenance::repair(&agent()?, args, output)),
         Command::Etcd(command) => block_on(maintenance::etcd(&agent()?, command, output)),
         Command::Backup(command) => block_on(backup::run(&agent()?, command, output)),
+        Command::Trash(command) => block_on(trash::run(&agent()?, command, output)),
         Command::Operation(command) => block_on(journal::run(&agent()?, command, output)),
         Command::Token(command) => block_on(token::run(&agent()?, command, output)),
         Command::Manifests(command) => block_on(manifests::run(&agent()?, command, output)),

@@ -1,5 +1,6 @@
 //! local-path-provisioner and its StorageClass. No name is upstream's, so an operator's own copy can run beside it.
 
+use khactl_model::nodes::trash;
 use khactl_model::spec::{ClusterSpec, LocalStorageSpec};
 use serde_json::{Value, json};
 
@@ -8,9 +9,7 @@ use super::{
     object, role, service_account,
 };
 use crate::storage::{IS_DEFAULT, LOCAL_CLASS, LOCAL_PROVISIONER};
-
-/// SELinux policies label this path for containers. It is outside every directory that khactl deletes.
-const DIRECTORY: &str = "/opt/local-path-provisioner";
+use crate::volumes::text;
 
 pub(super) fn objects(spec: &ClusterSpec) -> Vec<Value> {
     let Some(addon) = spec
@@ -34,7 +33,10 @@ pub(super) fn objects(spec: &ClusterSpec) -> Vec<Value> {
         addon.tolerations.as_deref(),
         &addon.node_selector,
     );
-    let data = config(&helper_image(spec, addon));
+    let mut data = config(&helper_image(spec, addon));
+    // Each helper Pod mounts the scripts anew, so the trash needs no restart of the provisioner.
+    let config_hash = hash(&data);
+    data["teardown"] = (move_to_trash() + text(&data["teardown"])).into();
     let labels = json!({"k8s-app": NAME});
     // The provisioner has no leader election.
     let deployment = json!({
@@ -43,7 +45,7 @@ pub(super) fn objects(spec: &ClusterSpec) -> Vec<Value> {
             "replicas": 1,
             "strategy": {"type": "Recreate"},
             "selector": {"matchLabels": labels},
-            "template": {"metadata": {"labels": labels, "annotations": {CONFIG_HASH: hash(&data)}}, "spec": pod},
+            "template": {"metadata": {"labels": labels, "annotations": {CONFIG_HASH: config_hash}}, "spec": pod},
         },
     });
     // A hostPath volume whose directory is gone, as after a restore, would be created again, empty. A local one fails to mount.
@@ -90,7 +92,7 @@ pub(super) fn helper_image(spec: &ClusterSpec, addon: &LocalStorageSpec) -> Stri
 
 /// The provisioner reads it from the API when it starts. A helper Pod runs one of the scripts on the volume's node.
 fn config(image: &str) -> Value {
-    let paths = json!({"nodePathMap": [{"node": "DEFAULT_PATH_FOR_NON_LISTED_NODES", "paths": [DIRECTORY]}]});
+    let paths = json!({"nodePathMap": [{"node": "DEFAULT_PATH_FOR_NON_LISTED_NODES", "paths": [trash::VOLUMES]}]});
     // The provisioner reads the log of the container with this name. SELinux gives a volume's files the categories of their Pod, so a
     // confined helper could not delete them.
     let helper = json!({"spec": {
@@ -107,6 +109,26 @@ fn config(image: &str) -> Value {
         "setup": "chmod 0700 \"${VOL_DIR%/*}\" && mkdir -p -m 0777 \"${VOL_DIR:?}\"\n",
         "teardown": "rm -rf \"${VOL_DIR:?}\"\n",
     })
+}
+
+/// The start of the teardown script. It reaches the deletion only where no khanode tends a trash,
+/// for a volume of `khactl check`, or on a full disk. After another error the provisioner retries.
+fn move_to_trash() -> String {
+    let (directory, marker, minutes) = (trash::DIRECTORY, trash::MARKER, trash::MARKER_MINUTES);
+    format!(
+        r#"[ -e "${{VOL_DIR:?}}" ] || exit 0
+trash="${{VOL_DIR%/*}}/{directory}"
+case "${{VOL_DIR##*/}}" in
+*_khactl-check-*_data) ;;
+*) if [ -e "$trash/{marker}" ] && [ -z "$(find "$trash/{marker}" -mmin +{minutes})" ]; then
+    into="$trash/$(date +%s)"
+    error=$(mkdir -p "$into" 2>&1 && mv "$VOL_DIR" "$into/" 2>&1) && exit 0
+    echo "$error"
+    case "$error" in *"No space left on device") ;; *) exit 1 ;; esac
+  fi ;;
+esac
+"#
+    )
 }
 
 fn pod(image: &str) -> Value {
@@ -178,6 +200,66 @@ mod tests {
         let helper = data["helperPod.yaml"].as_str().unwrap();
         assert!(helper.contains("name: helper-pod"), "{helper}");
         assert!(helper.contains("type: spc_t"), "{helper}");
+    }
+
+    fn objects_by_default() -> Vec<Value> {
+        objects(&spec("v1.34.3", "", "addons: {localStorage: {}}"))
+    }
+
+    #[test]
+    fn the_trash_does_not_restart_the_provisioner() {
+        let hash = &objects_by_default()[6]["spec"]["template"]["metadata"]["annotations"];
+        assert_eq!(
+            hash[CONFIG_HASH],
+            super::hash(&config("docker.io/library/busybox:1.37.0"))
+        );
+        assert_eq!(config("")["teardown"], "rm -rf \"${VOL_DIR:?}\"\n");
+    }
+
+    #[test]
+    fn the_teardown_deletes_only_where_no_khanode_tends_a_trash() {
+        let script = text(&objects_by_default()[5]["data"]["teardown"]).to_owned();
+        let marked = "mkdir .trash; touch .trash/active";
+        let stale = "mkdir .trash; touch -d '2 days ago' .trash/active";
+        let ahead = "mkdir .trash; touch -d '1 year' .trash/active";
+        let failing = |error: &str| format!("{marked}; mv() {{ echo mv: {error} >&2; false; }}");
+        for (prepare, name, succeeds, place) in [
+            (marked, "pvc-a_db_data", true, "./.trash/"),
+            (ahead, "pvc-a_db_data", true, "./.trash/"),
+            (
+                &failing("Input/output error"),
+                "pvc-a_db_data",
+                false,
+                "./pvc-a",
+            ),
+            (
+                &failing("No space left on device"),
+                "pvc-a_db_data",
+                true,
+                "",
+            ),
+            (marked, "pvc-a_khactl-check-x_data", true, ""),
+            (stale, "pvc-a_db_data", true, ""),
+            ("true", "pvc-a_db_data", true, ""),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let run = |script: &str| {
+                let mut shell = std::process::Command::new("sh");
+                shell
+                    .current_dir(&root)
+                    .env("VOL_DIR", root.path().join(name));
+                shell.args(["-c", script]).output().unwrap()
+            };
+            run("mkdir $VOL_DIR; touch $VOL_DIR/file");
+            // The provisioner repeats a teardown whose result it has missed.
+            for _ in 0..2 {
+                let status = run(&format!("{prepare}\n{script}")).status;
+                assert_eq!(status.success(), succeeds, "{prepare}");
+            }
+            let found = String::from_utf8(run("find . -name file").stdout).unwrap();
+            assert!(found.starts_with(place), "{prepare}: {found}");
+            assert_eq!(found.is_empty(), place.is_empty(), "{prepare}: {found}");
+        }
     }
 
     #[test]

@@ -137,6 +137,9 @@ actions! {
         "Deletes the lost or damaged state of containerd, which restarts the node's Pods.";
     CleanRemovedHost "clean-removed-host" Destroy Permit Continues None, Limit::Own("once per removal"), Some(event::OPERATION),
         "Cleans a host that an operator has removed, deletes its Node, and clears that Node's finalizers.";
+    EmptyTrash "empty-trash" Destroy Permit Stops None, Limit::Every(10), Some(event::AUTOMATION),
+        "Deletes local volumes from a node's trash after seven days, or the oldest ones before \
+         the kubelet would evict Pods.";
     Prune "prune" Destroy NoPermit Continues None, Limit::Own("the retention settings"), None,
         "Deletes expired backups and unused bundles.";
     TakeOverVip "take-over-vip" Safety NoPermit Continues None, Limit::Own("the backoff of the lease"), Some(event::VIP_ACQUIRED),

@@ -69,6 +69,9 @@ pub struct Desired {
     /// When the pause of the automation ends, in milliseconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused_until_ms: Option<i64>,
+    /// Deleted local volumes go to the node's [trash](super::trash).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub trash: bool,
 }
 
 impl Desired {
@@ -248,6 +251,9 @@ pub struct NodeReport {
     /// khanode knows [`NetworkConfig::vxlan_port`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub applies_vxlan_port: bool,
+    /// khanode answers requests about its [trash](super::trash).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_trash: bool,
     /// The [`NodeConfig::id`] that containerd and the kubelet were started with; empty before the first.
     pub config_id: String,
     /// The newest [`NodeConfig::id`] whose bundle is on the node.

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use khactl_model::AGENT_PORT;
 use khactl_model::automation::Switch;
 use khactl_model::nodes::{
-    Desired, NetworkConfig, NodeConfig, NodeConfigs, Peer, Trust, overlay_address,
+    Desired, NetworkConfig, NodeConfig, NodeConfigs, Peer, Trust, overlay_address, trash,
 };
 use khactl_model::releases::Minor;
 use khactl_model::spec::{AddressPrefix, ClusterSpec, Endpoint};
@@ -123,6 +123,7 @@ impl Common {
             unsettled_restore: state.unsettled_restore_name(),
             automatic_repair: Switch::Repair.is_on(spec, state.feature_level)
                 && state.feature_level >= 3,
+            trash: spec.addons.has_local_storage() && state.feature_level >= trash::LEVEL,
             ..Desired::default()
         };
         Self {

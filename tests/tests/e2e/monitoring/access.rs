@@ -19,7 +19,8 @@ use tower::ServiceExt;
 
 use super::await_events;
 
-const READER: &str = "Admin/Status Admin/Backends Admin/ReadJournal Backups/List Monitoring/Automation Monitoring/Events Nodes/List Users/OidcKubeconfig";
+const READER: &str = "Admin/Status Admin/Backends Admin/ReadJournal Backups/List Monitoring/Automation Monitoring/Events Nodes/List \
+    Nodes/ListTrash Users/OidcKubeconfig";
 const OPERATOR: &str = "Admin/Logs Admin/Restart Admin/TransferVip Admin/TransferLeader Admin/MoveEtcdLeader Admin/ListTokens Admin/RevokeToken Backups/Create \
     Backups/Drill Hosts/PlanReboot Hosts/Reboot Hosts/SetMaintenance Keys/Encryption Keys/Renew Maintenance/Repair Maintenance/Defragment Maintenance/Disarm Monitoring/SupportFiles \
     Monitoring/PauseAutomation Monitoring/ResumeAutomation";

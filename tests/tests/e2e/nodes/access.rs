@@ -50,6 +50,7 @@ pub(super) fn assert_confined(cluster: &Cluster, node: &str) {
         "SignKubelet",
         "DescribeBundle",
         "PullBundle",
+        "AnswerTrash",
     ];
     assert_eq!(
         admitted(cluster, identity(cluster, node)),

@@ -53,6 +53,7 @@ pub(super) fn are_turned_on_and_off(cluster: &Cluster, sections: &str) {
         is_default().then_some(())
     });
     cluster.step("the add-ons' objects are applied");
+    super::trash::keeps_and_gives_up_volumes(cluster);
 
     cluster.sh("n1", "iptables -N KUBE-ROUTER-FORWARD && iptables -I FORWARD -m comment --comment 'kube-router netpol' -j KUBE-ROUTER-FORWARD");
     cluster.apply_with(sections);

@@ -29,6 +29,7 @@ mod pools;
 mod power;
 mod registries;
 mod restored_pods;
+mod trash;
 
 use std::time::Duration;
 
