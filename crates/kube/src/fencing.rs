@@ -1,6 +1,8 @@
 //! Marks and taints the Node of a fenced host, and deletes its Pods. Every write has a precondition, so one that arrives late
 //! changes nothing newer.
 
+pub mod unfenced;
+
 use std::collections::BTreeSet;
 
 use http::Method;

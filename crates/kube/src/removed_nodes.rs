@@ -14,6 +14,7 @@ use crate::{Api, ApiError, admission};
 const NAME: &str = "khactl-removed-nodes";
 const ANNOTATION: &str = "khactl.io/removed";
 const USER_PREFIX: &str = "system:node:";
+const REQUESTS: &str = "certificatesigningrequests";
 const CLIENT_REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests?fieldSelector=spec.signerName%3Dkubernetes.io/kube-apiserver-client-kubelet";
 /// An expression may have 100,000 characters. The oldest names are dropped first.
 const NAMES_MAX: usize = 1_000;
@@ -22,10 +23,11 @@ const NAMES_MAX: usize = 1_000;
 pub type Removals = BTreeMap<String, i64>;
 
 /// Adds `removed` and the `forgotten` removals to the policy, corrects it, and returns its list. `is_recorded` tells whether khactl
-/// runs a node of that name again.
+/// runs a node of that name again. The `unfenced` hosts still have their Nodes.
 pub async fn update(
     api: &Api,
     removed: &BTreeSet<&str>,
+    unfenced: &[String],
     forgotten: Removals,
     is_recorded: impl Fn(&str) -> bool,
     now_s: i64,
@@ -44,7 +46,7 @@ pub async fn update(
         }
     }
     add(&mut removals, removed, now_s);
-    admission::correct(api, &stored, policy(&removals, is_recorded)).await?;
+    admission::correct(api, &stored, policy(&removals, unfenced, is_recorded)).await?;
     Ok(removals)
 }
 
@@ -88,30 +90,49 @@ fn kubeadm_join(request: &Value) -> Option<(String, i64)> {
 
 /// The old kubelet and a new one of the same name are the same user. The new one gets its client certificates from khad, so
 /// requests for those stay refused, and a rotation of the CA locks the old one out.
-fn policy(removals: &Removals, is_recorded: impl Fn(&str) -> bool) -> Value {
+fn policy(removals: &Removals, unfenced: &[String], is_recorded: impl Fn(&str) -> bool) -> Value {
     let (reused, removed): (Vec<&String>, Vec<&String>) =
         removals.keys().partition(|name| is_recorded(name));
     let is_among = |names: &[&String]| format!("variables.node in {}", json!(names));
-    let rule = |group: &str, resource: &str| json!({"apiGroups": [group], "apiVersions": ["*"], "operations": ["CREATE"], "resources": [resource]});
+    let rule = |operation: &str, group: &str, resources: &[&str]| {
+        json!({
+            "apiGroups": [group], "apiVersions": ["*"],
+            "operations": [operation], "resources": resources,
+        })
+    };
+    let mut rules = vec![
+        rule("CREATE", "", &["nodes"]),
+        rule("CREATE", "certificates.k8s.io", &[REQUESTS]),
+    ];
+    // Such a kubelet must not report its Node or its Pods as ready. These rules match the heartbeats
+    // of all kubelets, so they exist only while they are needed.
+    if !unfenced.is_empty() {
+        rules.extend([
+            rule("UPDATE", "", &["nodes", "nodes/status", "pods/status"]),
+            rule("CREATE", "", &["pods", "serviceaccounts/token"]),
+            rule("*", "coordination.k8s.io", &["leases"]),
+        ]);
+    }
     json!({
         "metadata": {"name": NAME, "annotations": {ANNOTATION: json!(removals).to_string()}},
         "spec": {
             "failurePolicy": "Fail",
-            "matchConstraints": {"resourceRules": [rule("", "nodes"), rule("certificates.k8s.io", "certificatesigningrequests")]},
+            "matchConstraints": {"resourceRules": rules},
             "matchConditions": [{"name": "kubelets", "expression": format!("request.userInfo.username.startsWith('{USER_PREFIX}')")}],
             "variables": [
                 {"name": "node", "expression": format!("request.userInfo.username.substring({})", USER_PREFIX.len())},
                 {"name": "removed", "expression": is_among(&removed)},
                 {"name": "reused", "expression": is_among(&reused)},
+                {"name": "unfenced", "expression": is_among(&Vec::from_iter(unfenced))},
             ],
             "validations": [
                 {
-                    "expression": "!variables.removed",
+                    "expression": "!variables.removed && !variables.unfenced",
                     "reason": "Forbidden",
                     "message": "khactl has removed this node; run `khactl reset --force` on it, then join it with a new token",
                 },
                 {
-                    "expression": "!variables.reused || request.resource.resource == 'nodes' || object.spec.signerName == 'kubernetes.io/kubelet-serving'",
+                    "expression": format!("!variables.reused || request.resource.resource != '{REQUESTS}' || object.spec.signerName == 'kubernetes.io/kubelet-serving'"),
                     "reason": "Forbidden",
                     "message": "only khactl issues the client certificates of this node",
                 },
@@ -163,13 +184,20 @@ mod tests {
             })
         };
         requests(&[]);
-        update(&api, &[].into(), [].into(), |_| false, 0)
+        update(&api, &[].into(), &[], [].into(), |_| false, 0)
             .await
             .unwrap();
         assert_eq!(server.lock().unwrap().objects.len(), 1);
-        update(&api, &["n1", "n2", "n3"].into(), [].into(), |_| false, 60)
-            .await
-            .unwrap();
+        update(
+            &api,
+            &["n1", "n2", "n3"].into(),
+            &[],
+            [].into(),
+            |_| false,
+            60,
+        )
+        .await
+        .unwrap();
         assert_eq!(lists(), [r#"["n1","n2","n3"]"#, "[]"]);
         assert_eq!(is_barred(&api, "n1").await, Ok(true));
         assert_eq!(is_barred(&api, "n4").await, Ok(false));
@@ -180,7 +208,7 @@ mod tests {
             request("system:bootstrap:abcdef", "n1", before),
             request("system:bootstrap:abcdef", "n2", after),
         ]);
-        let list = update(&api, &[].into(), [].into(), |name| name == "n3", 180)
+        let list = update(&api, &[].into(), &[], [].into(), |name| name == "n3", 180)
             .await
             .unwrap();
         assert_eq!(lists(), [r#"["n1"]"#, r#"["n3"]"#]);
@@ -188,10 +216,21 @@ mod tests {
         // A restore goes back to before the first removal.
         server.lock().unwrap().objects.clear();
         requests(&[]);
-        update(&api, &[].into(), list, |_| false, 240)
+        update(&api, &[].into(), &[], list, |_| false, 240)
             .await
             .unwrap();
         assert_eq!(lists(), [r#"["n1","n3"]"#, "[]"]);
+    }
+
+    #[test]
+    fn heartbeats_are_checked_only_while_a_removed_host_has_its_node() {
+        for (unfenced, checked) in [(vec![], false), (vec!["n1".to_owned()], true)] {
+            let spec = &policy(&[("n1".to_owned(), 0)].into(), &unfenced, |_| false)["spec"];
+            let rules = spec["matchConstraints"].to_string();
+            assert_eq!(rules.contains("leases"), checked);
+            // `admission::correct` does not compare the rules, so a variable must change with them.
+            assert_eq!(spec["variables"][3].to_string().contains("n1"), checked);
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ pub mod protection;
 mod pulls;
 #[cfg(test)]
 mod tests;
+pub mod unfenced;
 
 use std::net::IpAddr;
 
@@ -22,7 +23,9 @@ use khactl_model::state::{ClusterState, Host, Role};
 
 pub use desired::{Assignment, Common, config, peers};
 pub use key_rollout::{KeyRollout, KubeletKeys};
-pub use objects::{RemovedNodes, labels, needs_fresh_objects, pod_range_changes, taints};
+pub use objects::{
+    RemovedNodes, is_settled, labels, needs_fresh_objects, pod_range_changes, taints,
+};
 pub use pulls::pulls;
 
 const REPORT_PROBLEMS_MAX: usize = 8;

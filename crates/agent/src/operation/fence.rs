@@ -42,18 +42,10 @@ pub(crate) async fn run(
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let (cluster, progress) = (&member.cluster, Progress::new(sender));
-    let deadline = boottime() + PROBE_TIMEOUT;
     progress.begin("fence").await;
     let requirement = Requirement::new(FENCING_LEVEL, "fencing a node");
     features::require(cluster, CONTEXT, Some(requirement)).await?;
-    loop {
-        match ask_leader(member, actor, name, true).await {
-            Err(error) if error.code == codes::NODE_FENCE_ANSWERS && boottime() < deadline => {
-                time::pause(POLL_INTERVAL).await;
-            }
-            outcome => break outcome.map(drop)?,
-        }
-    }
+    by_hand(member, actor, name).await?;
     local_volumes::warn(member, name, "fence", &progress).await;
     progress.finish("fence").await;
     await_deleted(member, name, &progress).await?;
@@ -62,6 +54,18 @@ pub(crate) async fn run(
     );
     progress.done(&text).await;
     Ok(())
+}
+
+async fn by_hand(member: &Member, actor: &str, name: &str) -> Result<(), AgentError> {
+    let deadline = boottime() + PROBE_TIMEOUT;
+    loop {
+        match ask_leader(member, actor, name, true).await {
+            Err(error) if error.code == codes::NODE_FENCE_ANSWERS && boottime() < deadline => {
+                time::pause(POLL_INTERVAL).await;
+            }
+            outcome => return outcome.map(drop),
+        }
+    }
 }
 
 async fn ask_leader(
@@ -186,8 +190,44 @@ async fn keep_off(member: &Member, actor: &str, name: &str, progress: &Progress<
     let _late = tokio::time::timeout(PROBE_TIMEOUT, deleted).await;
 }
 
-/// Before a removal: waits for the automatic fence of a lost node, if one is due. Returns whether the node is fenced.
+/// Before a removal: fences a node that is `powered_off`, or waits for an automatic fence that is due.
+/// Returns whether the node is off.
+///
+/// # Errors
+/// A node that should be off answers.
 pub(super) async fn before_removal(
+    member: &Member,
+    actor: &str,
+    name: &str,
+    powered_off: bool,
+    progress: &Progress<'_>,
+) -> Result<bool, AgentError> {
+    if !powered_off {
+        return Ok(Box::pin(await_automatic(member, actor, name, progress)).await);
+    }
+    progress.begin("fence").await;
+    match Box::pin(by_hand(member, actor, name)).await {
+        Ok(()) => {
+            progress.finish("fence").await;
+            Box::pin(keep_off(member, actor, name, progress)).await;
+        }
+        Err(error) if error.code == codes::NODE_FENCE_ANSWERS => return Err(error),
+        // A fence only moves the Pods sooner, and needs the Kubernetes API.
+        Err(error) => {
+            let text = format!(
+                "{name} is not fenced, so its Pods move only after its Node is deleted. Keep it \
+                 off. The cause: {}",
+                error.cause
+            );
+            progress.warn("fence", &text).await;
+            progress.finish("fence").await;
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether the node is fenced.
+async fn await_automatic(
     member: &Member,
     actor: &str,
     name: &str,

@@ -99,7 +99,7 @@ async fn begin(
         force,
         leaves: true,
     };
-    let operation = removal.drain_and_submit(member, actor, progress).await?;
+    let operation = Box::pin(removal.drain_and_submit(member, actor, false, progress)).await?;
     applied(&member.cluster, CONTEXT, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&operation) || member.membership.removed().is_some()
     })

@@ -10,12 +10,14 @@
 mod node;
 mod node_object;
 mod pods;
+mod stateful;
 
 use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::facts::HostReport;
 use khactl_model::state::{ClusterState, Host, OperationState};
 use khactl_plan::cluster::agreement::{blocks_removal, incomplete};
+use khactl_plan::nodes::unfenced;
 use khactl_plan::{REPORT_FRESH_MS, Verdict, check_removal};
 use khactl_proto::v1;
 use std::sync::Arc;
@@ -66,8 +68,12 @@ pub(crate) async fn run(
     }
     member.cluster.barrier_for(CONTEXT).await?;
     let state = member.cluster.state();
+    if request.powered_off && unfenced::is_unfenced(&state, name) {
+        return Box::pin(stateful::release(&member, actor, name, &progress)).await;
+    }
+    unfenced::check_name(&state, name).map_err(|r| AgentError::refused(CONTEXT, r))?;
     if !state.hosts.contains_key(name) && state.nodes.records.contains_key(name) {
-        return node::run(&member, actor, request, &progress).await;
+        return Box::pin(node::run(&member, actor, request, &progress)).await;
     }
     let has_kubelet = has_kubelet(&state, name);
     if has_kubelet {
@@ -79,10 +85,8 @@ pub(crate) async fn run(
             force: request.force,
             leaves: false,
         };
-        (
-            removal.drain_and_submit(&member, actor, &progress).await?,
-            host.removal.is_some(),
-        )
+        let submit = removal.drain_and_submit(&member, actor, request.powered_off, &progress);
+        (Box::pin(submit).await?, host.removal.is_some())
     } else {
         (
             removed_earlier(&state, name).ok_or_else(|| no_host(CONTEXT, name))?,

@@ -5,6 +5,7 @@ use khactl_model::command::{AdmitHost, Command, OperationKind};
 use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::state::{ClusterState, Key, Role};
 use khactl_pki::JoinToken;
+use khactl_plan::nodes::unfenced;
 use khactl_proto::v1::{self, enrol_client::EnrolClient, enrol_server::Enrol};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -108,6 +109,8 @@ impl EnrolService {
                 at_ms: received_ms,
                 command: Command::AdmitHost(command.clone()),
             })
+            .map_err(|r| AgentError::refused(CONTEXT, r))?;
+        unfenced::check_name(&state, &request.host_name)
             .map_err(|r| AgentError::refused(CONTEXT, r))?;
         crate::pki::company::check_host(CONTEXT, &dry_run, &request.host_name)?;
         let back = SocketAddr::new(address, khactl_model::AGENT_PORT);

@@ -8,7 +8,7 @@ sections! {
             "Power the node off, and run the command again.";
         NODE_FENCE_UNSUPPORTED = "KHA4621",
             "A node cannot be fenced: khactl runs no kubelet there, or its khanode is not known to ask for consent after a boot.",
-            "Upgrade khactl on the node. If the node is permanently lost, power it off and run `khactl remove HOST`.";
+            "Upgrade khactl on the node. If the node is permanently lost, power it off and run `khactl remove HOST --powered-off`.";
         NODE_FENCE_NOT_NOW = "KHA4622",
             "A node cannot be fenced now, for example during a restore or while the Kubernetes API is down.",
             "Fix the cause in the message, check that the node is still off, and run the command again.";
@@ -34,8 +34,8 @@ sections! {
             "A node has booted, and does not start its kubelet before it knows that it is not fenced.",
             "Check that the node reaches the members on 9443/tcp, and see `khactl status` on a member.";
     }
-    "KHA463x: stateful Pods after a restore or a recovery",
-    "See [After a restore](recovering/node-fencing.md#after-a-restore)." {
+    "KHA463x: stateful Pods after a restore, a recovery or a removal",
+    "See [After a restore](recovering/node-fencing.md#after-a-restore) and [Removing a lost node](recovering/node-fencing.md#removing-a-lost-node)." {
         NODE_STATUS_KUBELET_HELD = "KHA4630",
             "A node's kubelet is held, because a StatefulSet's Pod on its disk may have a successor on another node.",
             "Wait a minute. Then bring back the nodes that KHA4626 names, or power them off and fence or remove them.";
@@ -45,6 +45,12 @@ sections! {
         STATEFUL_SET_WAITS = "KHA4632",
             "Advisory: a StatefulSet cannot proceed, because no node accepts one of its Pods.",
             "`kubectl describe pod` shows the scheduler's reason.";
+        REMOVAL_NEEDS_FENCE = "KHA4633",
+            "A host is not removed, because it may still run a StatefulSet's Pod or a Pod with a claim, which would then run twice.",
+            "Power it off, and add `--powered-off`. `--force` alone locks it out, and leaves those Pods unreplaced.";
+        REMOVED_UNFENCED = "KHA4634",
+            "A host was removed, but may still run stateful Pods. They are not replaced, and no host can join under its name.",
+            "Power it off or reset it, and run `khactl remove HOST --powered-off`.";
     }
     "KHA473x: the limit of automatic fencing",
     "See [Automatic fencing](recovering/node-fencing.md#automatic-fencing)." {

@@ -109,6 +109,9 @@ pub struct RemoveArgs {
     /// Proceed even if this reduces fault tolerance, and do not drain the host's Pods
     #[arg(long)]
     pub force: bool,
+    /// Confirm that the host is off, so that its stateful Pods can start elsewhere
+    #[arg(long)]
+    pub powered_off: bool,
     /// How long to wait for the removal
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = timespan::parse)]
     pub timeout: Duration,

@@ -136,7 +136,8 @@ actions! {
     RebuildContainerd "rebuild-containerd" Destroy Permit Stops Repair, Limit::AtMost(3, 3_600), Some(event::AUTOMATION),
         "Deletes the lost or damaged state of containerd, which restarts the node's Pods.";
     CleanRemovedHost "clean-removed-host" Destroy Permit Continues None, Limit::Own("once per removal"), Some(event::OPERATION),
-        "Cleans a host that an operator has removed, deletes its Node, and clears that Node's finalizers.";
+        "Cleans a host that an operator has removed, deletes its Node, and clears that Node's finalizers. \
+         If the host may still run stateful Pods, keeps those and the Node, and deletes its other Pods.";
     EmptyTrash "empty-trash" Destroy Permit Stops None, Limit::Every(10), Some(event::AUTOMATION),
         "Deletes local volumes from a node's trash after seven days, or the oldest ones before \
          the kubelet would evict Pods.";

@@ -86,6 +86,7 @@ impl Examined {
             | codes::NODE_FENCE_COMMAND_FAILED
             | codes::NODE_FENCE_AT_LIMIT => after(PROBES_MS),
             codes::NODE_FENCE_ACTIVE => self.loops.contains("fences"),
+            codes::REMOVED_UNFENCED => self.loops.contains("unfenced"),
             codes::HOST_NOT_REPAIRED => after(DAMAGE_MS),
             codes::OPERATION_STALLED if self.unrecorded_rollout => {
                 after(STALLED_MS.unsigned_abs() + REPORTS_MS)

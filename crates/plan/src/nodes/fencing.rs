@@ -145,7 +145,7 @@ impl<'a> View<'a> {
                 "{name} may start its old Pods when it boots: its khanode is too old, or has not reported since the feature level \
                  was raised or the cluster was restored"
             ),
-            advice: format!("power it off for good, and run `khactl remove {name}`"),
+            advice: format!("power it off for good, and run `khactl remove {name} --powered-off`"),
         })?;
         Ok(FenceCommand::Begin {
             name: name.to_owned(),

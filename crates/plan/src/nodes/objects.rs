@@ -8,6 +8,7 @@ use khactl_model::state::{ClusterState, Note, RecordCommand};
 use serde::{Deserialize, Serialize};
 
 use super::has_kubelet;
+use super::unfenced::is_unfenced;
 
 const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
 
@@ -71,6 +72,11 @@ impl RemovedNodes {
     }
 }
 
+/// Whether a removed host's Node stays, and its kubelet has been locked out.
+pub fn is_settled(state: &ClusterState, name: &str) -> bool {
+    is_unfenced(state, name) && state.note::<RemovedNodes>().names.contains_key(name)
+}
+
 /// Whether something is waiting for a Node object to change.
 pub fn needs_fresh_objects(
     spec: &ClusterSpec,
@@ -85,7 +91,7 @@ pub fn needs_fresh_objects(
             && facts.object(name).is_none_or(|object| !object.ready)
     };
     let mut objects = facts.objects.iter().flat_map(BTreeMap::values);
-    !nodes.removed.is_empty()
+    nodes.removed.iter().any(|name| !is_settled(state, name))
         || nodes.fencing.restore.is_some()
         || !nodes.maintenance.is_empty()
         || nodes

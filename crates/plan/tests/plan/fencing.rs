@@ -3,6 +3,7 @@
 mod power;
 mod restore;
 mod simulation;
+mod unfenced;
 
 use khactl_errors::codes;
 use khactl_model::command::{Command, Entry, OperationKind};

@@ -73,7 +73,7 @@ fn long_unmoved_pods_keep_their_data_through_power_cuts_a_recovery_and_both_rest
 
     cluster.step("a node that was removed since the backup stays out after a restore in place");
     let with_n2 = back_up("one");
-    khactl(cluster, "remove n2 --yes --force").ok();
+    khactl(cluster, "remove n2 --yes").ok();
     await_node_objects(cluster, "cp1 n1");
     cluster.host("n2").kill()?;
     khactl(cluster, &format!("backup restore {with_n2} --yes")).ok();
@@ -99,9 +99,9 @@ fn long_unmoved_pods_keep_their_data_through_power_cuts_a_recovery_and_both_rest
         .ok();
     await_node_objects(cluster, "cp4 n1 n2");
     assert_held(cluster, &["n1"]);
-    cluster
-        .khactl("cp4", &["remove", "n2", "--yes", "--force"])
-        .ok();
+    let remove = |flag: &str| cluster.khactl("cp4", &["remove", "n2", "--yes", flag]);
+    remove("--timeout=1m").refused_with("KHA4633");
+    remove("--powered-off").ok();
     assert_eq!(data_of(cluster, "on-n1-0"), before[3]);
     cluster.await_no_problem(HELD);
     Ok(())

@@ -12,6 +12,7 @@ use khactl_tests::{
     Cluster, Fencing, LONG, NodeLoss, Running, SOON, StatefulWriter, built_bundle, repository,
     until,
 };
+use serde_json::json;
 
 use super::{NODES, khactl, kubectl};
 
@@ -19,6 +20,8 @@ const NODE_ANSWERS: &str = "KHA4620";
 const PODS_ARE_STUCK: &str = "KHA4623";
 const COMMAND_FAILED: &str = "KHA4624";
 const CHECK_FAILED: &str = "KHA4627";
+const NEEDS_FENCE: &str = "KHA4633";
+const UNFENCED: &str = "KHA4634";
 
 const WRONG_PASSWORD: &str = "password=wrong-password\n";
 /// With a stuck BMC, the agent outlasts the spec's timeout.
@@ -41,6 +44,7 @@ fn long_by_hand_through_restores_and_before_a_removal() {
     a_node_that_answers_is_not_fenced(&cluster, &writer).unwrap();
     a_dead_node_is_fenced_and_an_older_backup_restored(&cluster, &writer).unwrap();
     a_false_word_makes_two_writers(&cluster, &writer).unwrap();
+    a_forced_removal_replaces_no_stateful_pod(&cluster, &writer).unwrap();
 
     let fencing = Fencing::start(&cluster).unwrap();
     cluster.apply_with(&with_fencing(&cluster));
@@ -103,6 +107,7 @@ fn a_dead_node_is_fenced_and_an_older_backup_restored(
     cluster: &Cluster,
     writer: &StatefulWriter<'_>,
 ) -> Result<()> {
+    create_pod_with_movable_volume(cluster);
     let scratch = tempfile::tempdir()?;
     let archive = scratch.path().join("archive").display().to_string();
     khactl(
@@ -128,6 +133,11 @@ fn a_dead_node_is_fenced_and_an_older_backup_restored(
     ));
     cluster.await_no_problem(PODS_ARE_STUCK);
 
+    let prompt = khactl(cluster, &format!("backup restore {archive}"));
+    ensure!(
+        prompt.stdout.contains("successor first: default/shop"),
+        "{prompt}"
+    );
     let restore = format!("backup restore {archive} --yes");
     khactl(cluster, &restore).ok();
     cluster.step("the backup is restored while the node is off");
@@ -140,6 +150,66 @@ fn a_dead_node_is_fenced_and_an_older_backup_restored(
     cluster.await_nodes(&NODES);
     cluster.step(&format!("db-0 writes on {}", fourth.node));
     writer.await_write()?;
+    writer.check()
+}
+
+/// The Pod stays Pending, because its claim does not exist.
+fn create_pod_with_movable_volume(cluster: &Cluster) {
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "shop"},
+        "spec": {
+            "capacity": {"storage": "1Mi"}, "accessModes": ["ReadWriteOnce"],
+            "csi": {"driver": "example.org", "volumeHandle": "shop"},
+            "claimRef": {"namespace": "default", "name": "shop"},
+        },
+    }));
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "shop"},
+        "spec": {
+            "containers": [{"name": "shop", "image": "shop"}],
+            "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "shop"}}],
+        },
+    }));
+}
+
+fn a_forced_removal_replaces_no_stateful_pod(
+    cluster: &Cluster,
+    writer: &StatefulWriter<'_>,
+) -> Result<()> {
+    let old = writer.await_write()?;
+    let node = old.node.as_str();
+    let remove = |flags: &str| khactl(cluster, &format!("remove {node} --yes {flags}"));
+    remove("--powered-off").refused_with(NODE_ANSWERS);
+    NodeLoss::Partition.inflict(cluster, node)?;
+    cluster.await_node(node, "is silent", |found| found.state == "silent");
+    let refusal = remove("--timeout=1m").refused_with(NEEDS_FENCE);
+    ensure!(refusal.wrong.contains("default/db-0"), "{refusal:?}");
+    check_unfenced(cluster, node, &old.pod_uid)?;
+
+    remove("--force").ok();
+    cluster.await_problem_about(UNFENCED, "default/db-0");
+    let policy = cluster.object(&["validatingadmissionpolicy", super::identity::POLICY]);
+    ensure!(policy["spec"]["variables"][3].to_string().contains(node));
+    cluster.await_object("db-0 is never evicted", &["pod", "db-0"], |pod| {
+        !pod["spec"]["tolerations"].to_string().contains("Seconds")
+    });
+    let left = format!("get pods -A -l k8s-app=kube-dns --field-selector=spec.nodeName={node}");
+    until("the other Pods are deleted", SOON, || {
+        kubectl(cluster, &left).is_empty().then_some(())
+    });
+    kubectl(cluster, &format!("get node {node}"));
+    ensure!(writer.await_write()? == old, "db-0 was replaced");
+    cluster.step(&format!("{node} is removed, and keeps db-0"));
+
+    cluster.khactl(node, &["reset", "--yes", "--force"]).ok();
+    cluster.lab().heal(node)?;
+    let token = cluster.token("cp1", &["--role", "node"]);
+    cluster.join(node, "cp1", &token).refused_with(UNFENCED);
+    remove("--powered-off").ok();
+    cluster.await_no_problem(UNFENCED);
+    writer.await_replacement(&old)?;
+    cluster.join(node, "cp1", &token).ok();
+    cluster.await_nodes(&NODES);
     writer.check()
 }
 

@@ -153,7 +153,7 @@ fn a_dead_node_is_not_drained_but_removed(cluster: &Cluster, node: &str) {
     );
     let removal = cluster.run("cp1", "khactl", &["remove", node, "--yes"]);
     let printed = removal.stderr.clone() + &removal.ok();
-    assert!(printed.contains("may run twice"), "{printed}");
+    assert!(printed.contains("has not stopped these Pods"), "{printed}");
     until("the Node object is deleted", SOON, || {
         cluster
             .kubectl(&["get", "node", node])

@@ -8,10 +8,10 @@ use khactl_model::state::{ClusterState, RecordCommand};
 use khactl_proto::v1;
 use std::time::Duration;
 
-use super::{CONTEXT, node_object, pods};
+use super::{CONTEXT, node_object, pods, stateful};
 use crate::error::AgentError;
 use crate::operation::progress::Progress;
-use crate::operation::{LOG_TIMEOUT, applied, fence, local_volumes};
+use crate::operation::{LOG_TIMEOUT, applied, fence, local_volumes, pod_forecast};
 use crate::state::member::Member;
 use crate::status::nodes;
 
@@ -38,14 +38,24 @@ pub(super) async fn run(
     node_object::warn_of_finalizers(member, name, progress).await;
     progress.finish("check").await;
 
-    let fenced = Box::pin(fence::before_removal(member, actor, name, progress)).await;
+    let fenced = fence::before_removal(member, actor, name, request.powered_off, progress).await?;
     // The kubelet outlives its agent, so a silent node may still run Pods.
     if !fenced && !request.force && is_running(&cluster.state()) {
+        // A removal that is refused should evict nothing.
+        if is_lost(member, name).await {
+            stateful::check(member, name, false, true).await?;
+        }
         pods::drain(member, actor, name, progress).await?;
     }
 
     progress.begin("stop").await;
-    let graceful = !fenced && !request.force && !nodes::silent(member).await.contains(name);
+    let is_silent = !fenced && nodes::silent(member).await.contains(name);
+    let graceful = !fenced && !request.force && !is_silent;
+    if is_silent && !request.force {
+        stateful::check(member, name, false, true).await?;
+    }
+    // An earlier attempt may have left a note.
+    stateful::record(member, actor, name, None).await?;
     if is_running(&cluster.state()) {
         cluster
             .propose(actor, RecordCommand::Stop { name: name.clone() }.into())
@@ -63,10 +73,9 @@ pub(super) async fn run(
             "{name} has not confirmed that it stopped, so its containers may run until you power it off or run `khactl reset --force` on it"
         );
         progress.warn("stop", &text).await;
-        pods::warn_after_restore(member, name, "stop", progress).await;
-        if request.force {
-            pods::warn_of_undrained(member, name, "stop", progress).await;
-        }
+        let risk = stateful::check(member, name, request.force, is_silent).await?;
+        stateful::record(member, actor, name, risk.as_ref()).await?;
+        stateful::warn(name, risk.as_ref(), "stop", progress).await;
     }
     progress.finish("stop").await;
 
@@ -87,4 +96,15 @@ pub(super) async fn run(
     );
     progress.done(&text).await;
     Ok(())
+}
+
+/// Whether neither the node's agent nor its kernel answers.
+async fn is_lost(member: &Member, name: &str) -> bool {
+    let record = member.cluster.state().nodes.records.get(name).cloned();
+    match record {
+        Some(record) if nodes::silent(member).await.contains(name) => {
+            !pod_forecast::answers(record.address).await
+        }
+        _ => false,
+    }
 }

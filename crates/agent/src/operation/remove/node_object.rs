@@ -3,6 +3,8 @@
 use khactl_kube::managed_node::ManagedNode;
 use khactl_kube::{Api, ApiError, removed_nodes};
 use khactl_model::state::ClusterState;
+use khactl_plan::nodes::is_settled;
+use khactl_plan::nodes::unfenced::is_unfenced;
 use std::time::Duration;
 
 use super::CONTEXT;
@@ -49,8 +51,16 @@ pub(super) async fn warn_of_finalizers(member: &Member, name: &str, progress: &P
 
 /// Waits for the leader, and returns a sentence about the Node's state.
 pub(super) async fn await_deletion(member: &Member, name: &str, progress: &Progress<'_>) -> String {
-    let is_handled = |state: &ClusterState| !state.nodes.removed.contains(name);
+    let is_handled =
+        |state: &ClusterState| !state.nodes.removed.contains(name) || is_settled(state, name);
     let handled = applied(&member.cluster, CONTEXT, DELETE_TIMEOUT, is_handled).await;
+    if is_unfenced(&member.cluster.state(), name) {
+        if handled.is_err() {
+            let text = format!("the admission policy for removed nodes does not list {name} yet");
+            progress.warn(STEP, &text).await;
+        }
+        return "Its Node object stays while it may run stateful Pods".to_owned();
+    }
     if handled.is_err() {
         let text = format!(
             "the leader has not deleted the Node {name} yet, so its kubelet may still have access. The leader keeps trying, and \

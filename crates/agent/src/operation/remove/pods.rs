@@ -6,21 +6,18 @@ use khactl_model::status::states;
 use khactl_plan::nodes::has_kubelet;
 use std::time::Duration;
 
-use super::RemovalRequest;
+use super::{RemovalRequest, stateful};
 use crate::error::AgentError;
 use crate::operation::drain::await_drained;
 use crate::operation::fence;
 use crate::operation::local_volumes;
 use crate::operation::progress::Progress;
-use crate::pki::api_client::api;
 use crate::reconcile::workloads::drains::list_pods;
 use crate::state::member::Member;
 use crate::status::cluster_status;
 
 /// `--force` cannot skip a member's drain, because every removal from three healthy members needs that flag.
 const FORCED_DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
-/// A removal without a drain must not depend on the Kubernetes API.
-const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl RemovalRequest {
     /// Starts a member's removal, after a drain if khactl runs its kubelet.
@@ -28,6 +25,7 @@ impl RemovalRequest {
         &self,
         member: &Member,
         actor: &str,
+        powered_off: bool,
         progress: &Progress<'_>,
     ) -> Result<u64, AgentError> {
         local_volumes::warn(member, &self.host_name, "check", progress).await;
@@ -37,12 +35,17 @@ impl RemovalRequest {
                 .readable_spec()
                 .is_some_and(|spec| has_kubelet(&spec, &state, name));
         if !runs_pods {
+            if powered_off {
+                // This may resume a removal that began without the flag.
+                stateful::record(member, actor, name, None).await?;
+            }
             return self.submit(member, actor).await;
         }
         // A removal that is refused must evict nothing.
         self.dry_run(member, actor).await?;
-        if Box::pin(fence::before_removal(member, actor, name, progress)).await {
+        if fence::before_removal(member, actor, name, powered_off, progress).await? {
             progress.begin("check").await;
+            stateful::record(member, actor, name, None).await?;
             return self.submit(member, actor).await;
         }
         let hosts = cluster_status::of_cluster(member).await.hosts;
@@ -55,9 +58,7 @@ impl RemovalRequest {
                 "{name} is silent and is not drained, so its containers may run until it is reset or powered off"
             );
             progress.warn("check", &text).await;
-            warn_after_restore(member, name, "check", progress).await;
-            warn_of_undrained(member, name, "check", progress).await;
-            return self.submit(member, actor).await;
+            return self.submit_unfenced(member, actor, true, progress).await;
         }
         progress.finish("check").await;
         let draining = Box::pin(drain(member, actor, name, progress));
@@ -77,9 +78,25 @@ impl RemovalRequest {
             draining.await?;
         }
         progress.begin("check").await;
-        self.submit(member, actor)
+        self.submit_unfenced(member, actor, false, progress)
             .await
             .map_err(|error| with_way_back(error, name))
+    }
+
+    /// A removed member cannot confirm that it has stopped, so any stateful Pod on it counts.
+    async fn submit_unfenced(
+        &self,
+        member: &Member,
+        actor: &str,
+        is_silent: bool,
+        progress: &Progress<'_>,
+    ) -> Result<u64, AgentError> {
+        let name = &self.host_name;
+        let risk = stateful::check(member, name, self.force, is_silent).await?;
+        stateful::record(member, actor, name, risk.as_ref()).await?;
+        let operation = self.submit(member, actor).await?;
+        stateful::warn(name, risk.as_ref(), "check", progress).await;
+        Ok(operation)
     }
 }
 
@@ -108,50 +125,13 @@ pub(super) async fn drain(
     if stranded.is_empty() {
         progress.finish("drain").await;
     } else {
-        progress
-            .warn("drain", &may_run_twice(name, &stranded))
-            .await;
+        let text = format!(
+            "{name} has not stopped these Pods: {}",
+            list_pods(&stranded)
+        );
+        progress.warn("drain", &text).await;
     }
     Ok(())
-}
-
-/// Names the Pods of a host that is removed without a drain and has not stopped them, if the API answers.
-pub(super) async fn warn_of_undrained(
-    member: &Member,
-    name: &str,
-    step: &str,
-    progress: &Progress<'_>,
-) {
-    let list = async {
-        khactl_kube::drain::pods_on(&api(member).await.ok()?, name)
-            .await
-            .ok()
-    };
-    if let Ok(Some(pods)) = tokio::time::timeout(LIST_TIMEOUT, Box::pin(list)).await
-        && !pods.is_empty()
-    {
-        progress.warn(step, &may_run_twice(name, &pods)).await;
-    }
-}
-
-/// After a restore, the API does not know which Pods a silent host runs.
-pub(super) async fn warn_after_restore(
-    member: &Member,
-    name: &str,
-    step: &str,
-    progress: &Progress<'_>,
-) {
-    if member.cluster.state().nodes.fencing.restore.is_some() {
-        let pods = ["those from before the restore".to_owned()];
-        progress.warn(step, &may_run_twice(name, &pods)).await;
-    }
-}
-
-fn may_run_twice(name: &str, pods: &[String]) -> String {
-    format!(
-        "{name} has not stopped these Pods: {}. The removal lets Kubernetes replace them, so stateful Pods may run twice unless {name} is powered off",
-        list_pods(pods)
-    )
 }
 
 fn with_way_back(error: AgentError, name: &str) -> AgentError {

@@ -6,6 +6,7 @@ mod evacuate;
 mod power_on;
 mod restore;
 mod survey;
+pub(crate) mod unfenced;
 
 use khactl_errors::codes;
 use khactl_kube::fencing::Node;
@@ -41,6 +42,7 @@ pub(super) async fn run(member: &Member) {
         () = Box::pin(power_on::run(member)) => {}
         () = Box::pin(survey::stuck_pods(member)) => {}
         () = Box::pin(restore::run(member)) => {}
+        () = Box::pin(unfenced::run(member)) => {}
     }
 }
 

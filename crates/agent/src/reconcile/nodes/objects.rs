@@ -7,9 +7,10 @@ use khactl_model::nodes::NodeObject;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, RecordCommand};
 use khactl_plan::monitoring::nodes::{NETWORK_DOWN_TAINT, NodesView};
+use khactl_plan::nodes::unfenced::{self, is_unfenced};
 use khactl_plan::nodes::{
-    RemovedNodes, deletes_object, has_kubelet, labels, members_run_kubelets, needs_fresh_objects,
-    pod_range_changes, taints,
+    RemovedNodes, deletes_object, has_kubelet, is_settled, labels, members_run_kubelets,
+    needs_fresh_objects, pod_range_changes, taints,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -129,7 +130,9 @@ async fn bar_removed(
         None if members_run_kubelets(spec) => true,
         node => deletes_object(&state, name, node.map_or("", ManagedNode::key_pin)),
     };
-    let own = removed.iter().map(String::as_str).filter(is_own).collect();
+    let unsettled = removed.iter().filter(|name| !is_settled(&state, name));
+    let own = unsettled.map(String::as_str).filter(is_own).collect();
+    let unfenced: Vec<_> = unfenced::names(&state).cloned().collect();
     let (copy, generation) = (
         state.note::<RemovedNodes>(),
         RemovedNodes::generation(&state),
@@ -141,7 +144,8 @@ async fn bar_removed(
     };
     drop(state);
     let is_recorded = |name: &str| records.contains(name);
-    let updated = removed_nodes::update(api, &own, forgotten, is_recorded, time::now_s()).await;
+    let now_s = time::now_s();
+    let updated = removed_nodes::update(api, &own, &unfenced, forgotten, is_recorded, now_s).await;
     let status = updated.as_ref().err().and_then(ApiError::code);
     // Kubernetes before 1.30 has no admission policies.
     let names = if status == Some(404) {
@@ -199,7 +203,9 @@ async fn update_records(
     let mut commands = pod_range_changes(spec, &state, &objects);
     for name in state.nodes.removed.intersection(barred) {
         let node = nodes.iter().find(|node| node.name() == name);
-        if !node.is_some_and(|node| deletes_object(&state, name, node.key_pin())) {
+        if !is_unfenced(&state, name)
+            && !node.is_some_and(|node| deletes_object(&state, name, node.key_pin()))
+        {
             commands.push(RecordCommand::ObjectDeleted { name: name.clone() });
         }
     }
@@ -252,6 +258,9 @@ async fn update_objects(
     let network_down = view(spec, &member.cluster.state(), &member.nodes.borrow()).network_down();
     for node in nodes {
         let (state, name) = (member.cluster.state(), node.name());
+        if is_unfenced(&state, name) {
+            continue;
+        }
         let (verb, outcome) = if (barred.contains(name)
             && deletes_object(&state, name, node.key_pin()))
             || removed.has_returned(&state, name, &node.facts())

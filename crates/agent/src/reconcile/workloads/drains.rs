@@ -71,7 +71,7 @@ pub(crate) fn stranded(name: &str, pods: &[String]) -> Problem {
             list_pods(pods)
         ),
         advice: format!(
-            "bring {name} back; or power it off and run `khactl node fence {name} --powered-off`, or `khactl remove {name}` if it is permanently lost; both let StatefulSets replace their Pods"
+            "bring {name} back; or power it off and run `khactl node fence {name} --powered-off`, or `khactl remove {name} --powered-off` if it is permanently lost; both let StatefulSets replace their Pods"
         ),
     }
 }

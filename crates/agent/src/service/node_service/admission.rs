@@ -7,7 +7,7 @@ use khactl_model::command::Command;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, PoolCommand, RecordCommand, Role};
 use khactl_pki::{JoinToken, node_agent_profile};
-use khactl_plan::nodes::{Assignment, Common, address_fault};
+use khactl_plan::nodes::{Assignment, Common, address_fault, unfenced};
 use khactl_proto::v1;
 use std::net::IpAddr;
 
@@ -52,6 +52,7 @@ pub(super) async fn admit(
     let is_new = state
         .check_node_admission(&token.id, name, address, &key_pin, time::wall_ms())
         .map_err(|r| AgentError::refused(CONTEXT, r))?;
+    unfenced::check_name(&state, name).map_err(|r| AgentError::refused(CONTEXT, r))?;
     let pool = state
         .pool_after_join(&token.id, name, &key_pin)
         .map_err(|r| AgentError::refused(CONTEXT, r))?;

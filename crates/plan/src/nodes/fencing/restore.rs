@@ -16,7 +16,7 @@ use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, FENCING_LEVEL, Held, UnsettledRestore};
 
 use super::{Leases, View, has_kubelet};
-use crate::nodes::members_run_kubelets;
+use crate::nodes::{members_run_kubelets, unfenced};
 use crate::spec::encryption::storage_prefix;
 
 /// How long the API waits for the nodes' reports. It is enough to try seven former members before the VIP.
@@ -217,11 +217,13 @@ impl CatchUp {
         }
     }
 
-    /// The recorded nodes that may still run Pods from before the restore.
+    /// The recorded nodes, and those removed without a fence, that may still run Pods from before the restore.
     pub fn behind(&self, view: &View<'_>) -> Vec<String> {
         let names = view.state.nodes.records.keys();
         names
-            .filter(|name| has_kubelet(view.spec, view.state, name) && !self.done.contains(*name))
+            .filter(|name| has_kubelet(view.spec, view.state, name))
+            .chain(unfenced::names(view.state))
+            .filter(|name| !self.done.contains(*name))
             .cloned()
             .collect()
     }

@@ -217,7 +217,7 @@ fn problems(progress: &CatchUp, view: &View<'_>) -> Vec<Problem> {
             "nodes",
             progress.behind(view),
             "this ends once their khanode reports and their kubelet reaches the API, or after their reboot. If one is lost, power it \
-             off, and run `khactl node fence NAME --powered-off` or, if that is refused, `khactl remove NAME --force`",
+             off, and run `khactl node fence NAME --powered-off` or, if that is refused, `khactl remove NAME --powered-off`",
         ),
         (
             "unknown nodes",

@@ -58,7 +58,7 @@ fn stuck(member: &Member, spec: &ClusterSpec, name: &str, pods: &[String]) -> Pr
     let command = if with_view(member, spec, |view| view.begin(name, false).is_ok()) {
         format!("khactl node fence {name} --powered-off")
     } else {
-        format!("khactl remove {name}")
+        format!("khactl remove {name} --powered-off")
     };
     let mut advice =
         format!("bring the node back, or make sure that it is off and run `{command}`");
