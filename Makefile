@@ -22,7 +22,7 @@ EXHAUSTIVE := (binary(plan) and test(/^(engine::(every_operation_(survives|can_b
 # The only cluster of `make test`.
 BASICS := (binary(e2e) and test(=cluster::three_hosts_form_a_cluster_lose_one_and_are_restored_from_a_backup))
 # `make test-all` runs test-long in these groups, so that an interrupted run loses less.
-DATA := test(/^(backup|grown|histories|last_copy|lineage|rehearsal|repair|restore|restore_in_place|year)::/)
+DATA := test(/^(backup|built_in|grown|histories|last_copy|lineage|rehearsal|repair|restore|restore_in_place|year)::/)
 GROUP_unit := not binary(e2e)
 GROUP_data := binary(e2e) and $(DATA)
 GROUP_lifecycle := binary(e2e) and test(/^lifecycle::/)

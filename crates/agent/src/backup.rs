@@ -6,6 +6,7 @@
 //!      └ watch ────▶ shipper ─▶ spool (per target) ─┘
 //! ```
 
+mod built_in;
 pub(crate) mod contents;
 mod context;
 mod copies;
@@ -15,6 +16,7 @@ pub(crate) mod etcd_data;
 pub(crate) mod full;
 mod gaps;
 pub(crate) mod histories;
+pub(crate) mod key_file;
 pub(crate) mod lineage;
 mod monitor;
 pub(crate) mod newer;

@@ -43,7 +43,11 @@ pub fn main() -> anyhow::Result<()> {
         .block_on(async move {
             match arguments.once {
                 None => run(config, configured).await,
-                Some(Once::Reset { force, logs }) => commands::reset(config, force, logs).await,
+                Some(Once::Reset {
+                    force,
+                    logs,
+                    delete_backups: backups,
+                }) => commands::reset(config, force, reset::Extras { logs, backups }).await,
                 Some(Once::EndComponents) => commands::stop_components(config).await,
             }
         })

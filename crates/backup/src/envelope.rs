@@ -127,7 +127,7 @@ fn decrypt<'a, R: Read>(source: Source<'a, R>, keys: &Keys, block: u64) -> Resul
     };
     let failed = |error| match error {
         DecryptError::Io(error) => classify(object, error),
-        DecryptError::NoMatchingKeys if keys.0.is_empty() => {
+        DecryptError::NoMatchingKeys if keys.identities.is_empty() => {
             wrong_key("it is encrypted and no key was given")
         }
         DecryptError::NoMatchingKeys => wrong_key("the key is not one of its recipients"),
@@ -138,7 +138,7 @@ fn decrypt<'a, R: Read>(source: Source<'a, R>, keys: &Keys, block: u64) -> Resul
     let decryptor = age::Decryptor::new(source).map_err(failed)?;
     position.in_header.set(false);
     position.bytes.set(0);
-    let identities = keys.0.iter().map(|key| key as &dyn age::Identity);
+    let identities = keys.identities.iter().map(|key| key as &dyn age::Identity);
     Ok(Plain {
         object,
         stream: decryptor.decrypt(identities).map_err(failed)?,

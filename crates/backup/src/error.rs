@@ -166,6 +166,12 @@ pub enum Error {
         /// The timeout that was exceeded.
         limit: Duration,
     },
+    /// Another host cannot be reached, or is not ready to keep a copy.
+    #[error("{cause}")]
+    HostUnavailable {
+        /// The host, and what has failed.
+        cause: String,
+    },
     /// A recipient, identity file or credentials file is malformed.
     #[error("{what} is not valid: {cause}")]
     BadKey {
@@ -233,7 +239,7 @@ impl Error {
             Self::Target { .. } => codes::TARGET_ERROR,
             Self::NotMounted { .. } => codes::TARGET_NOT_MOUNTED,
             Self::TargetFull { .. } => codes::TARGET_FULL,
-            Self::Stalled { .. } => codes::TARGET_UNRESPONSIVE,
+            Self::Stalled { .. } | Self::HostUnavailable { .. } => codes::TARGET_UNRESPONSIVE,
             Self::BadKey { .. } => codes::BACKUP_KEY_MALFORMED,
             Self::Io { .. } => codes::BACKUP_IO,
             Self::WrongRecord { .. } => codes::LINEAGE_CONTRADICTED,
@@ -245,7 +251,7 @@ impl Error {
     pub fn advice(&self) -> &'static str {
         match self {
             Self::WrongKey { .. } => {
-                "Pass --key with the age identity file of one of the backup's recipients."
+                "Pass --key with the age identity file of one of the backup's recipients, or with the file from `khactl backup key`."
             }
             Self::Truncated { .. } => {
                 "Copy the file again, or use another copy or an older backup."
@@ -289,6 +295,7 @@ impl Error {
             Self::Stalled { .. } => {
                 "Check the target's server and the network. If you have mounted a share again and this persists, restart khad."
             }
+            Self::HostUnavailable { .. } => "Check that the host is up, and that khad runs there.",
             Self::BadKey { .. } => {
                 "Use keys from `age-keygen`, and S3 credentials in the format of an AWS credentials file."
             }

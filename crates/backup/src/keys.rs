@@ -14,6 +14,8 @@ use crate::{Error, Result};
 const RECIPIENTS_MAX: usize = 100;
 /// Keeps an endorsement's signature apart from those of manifests and segments.
 const ENDORSES: &[u8] = b"khactl-signer 1\n";
+/// Begins a line of an identity file that names a signer's fingerprint.
+pub(crate) const SIGNER_COMMENT: &str = "# signer:";
 
 /// Signs manifests and segments. Every host of a cluster derives the same key.
 #[derive(Clone)]
@@ -65,8 +67,15 @@ pub(crate) fn verify(
         .verify(message, signature)
         .map_err(|_| Error::altered(object, "the signature does not match"))?;
     let found = fingerprint(public_key);
-    if let Some(pinned) = pinned {
-        let pinned = pinned.trim().to_ascii_lowercase();
+    require_signer(object, &found, pinned.as_slice())?;
+    Ok(found)
+}
+
+/// Requires that the fingerprint `found` is one of the `trusted` ones, unless there are none.
+pub fn require_signer(object: &str, found: &str, trusted: &[impl AsRef<str>]) -> Result<()> {
+    let mut expected = Vec::new();
+    for pinned in trusted {
+        let pinned = pinned.as_ref().trim().to_ascii_lowercase();
         let digits = pinned.strip_prefix("sha256:").unwrap_or(&pinned);
         if !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Error::BadKey {
@@ -74,16 +83,18 @@ pub(crate) fn verify(
                 cause: "expected sha256: and 64 hexadecimal digits",
             });
         }
-        let expected = format!("sha256:{digits}");
-        if expected != found {
-            return Err(Error::WrongSigner {
-                object: object.to_owned(),
-                expected,
-                found,
-            });
-        }
+        expected.push(format!("sha256:{digits}"));
     }
-    Ok(found)
+    if expected.is_empty() || expected.iter().any(|signer| signer == found) {
+        return Ok(());
+    }
+    expected.sort_unstable();
+    expected.dedup();
+    Err(Error::WrongSigner {
+        object: object.to_owned(),
+        expected: expected.join(" or "),
+        found: found.to_owned(),
+    })
 }
 
 /// Whether one of the concatenated `endorsements` is that of `public_key` by the key with the fingerprint `by`.
@@ -146,14 +157,19 @@ impl Recipients {
 
 /// The secret keys that are tried on an encrypted backup.
 #[derive(Clone, Default)]
-pub struct Keys(pub(crate) Vec<x25519::Identity>);
+pub struct Keys {
+    pub(crate) identities: Vec<x25519::Identity>,
+    signers: Vec<String>,
+}
 
 impl Keys {
-    /// Parses an identity file as `age-keygen` writes it.
+    /// Parses an identity file as `age-keygen` or khad writes it.
     pub fn parse(identity_file_text: &str) -> Result<Self> {
-        let mut identities = Vec::new();
+        let (mut identities, mut signers) = (Vec::new(), Vec::new());
         let text = identity_file_text.trim_start_matches('\u{feff}');
         for (index, line) in text.lines().map(str::trim).enumerate() {
+            let signer = line.strip_prefix(SIGNER_COMMENT);
+            signers.extend(signer.map(|signer| signer.trim().to_owned()));
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
@@ -172,31 +188,51 @@ impl Keys {
                 cause: "it contains no key",
             });
         }
-        Ok(Self(identities))
+        Ok(Self {
+            identities,
+            signers,
+        })
+    }
+
+    /// The fingerprints that the identity file names. If there are any, a backup needs one of them.
+    pub fn signers(&self) -> &[String] {
+        &self.signers
+    }
+
+    /// Adds the identities and the signers of another file.
+    #[must_use]
+    pub fn merge(mut self, other: Self) -> Self {
+        self.identities.extend(other.identities);
+        self.signers.extend(other.signers);
+        self
     }
 
     /// Adds the identity that the cluster holds.
     #[must_use]
     pub fn with_cluster(mut self, sealing_key: &[u8; 32]) -> Self {
-        self.0.push(cluster_identity(sealing_key));
+        self.identities.push(cluster_identity(sealing_key));
         self
     }
 }
 
 impl fmt::Debug for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Keys({} redacted)", self.0.len())
+        write!(f, "Keys({} redacted)", self.identities.len())
     }
 }
 
 /// The age crate builds an identity only from its text form.
 fn cluster_identity(sealing_key: &[u8; 32]) -> x25519::Identity {
+    let text = identity_text(sealing_key);
+    text.parse().expect("any 32 bytes are an X25519 secret")
+}
+
+/// The cluster's identity, as a line of an identity file.
+pub(crate) fn identity_text(sealing_key: &[u8; 32]) -> Zeroizing<String> {
     let secret = derive(sealing_key, b"age identity v1");
     let prefix = bech32::Hrp::parse_unchecked("age-secret-key-");
     let text = bech32::encode_upper::<bech32::Bech32>(prefix, &*secret).expect("32 bytes fit");
     Zeroizing::new(text)
-        .parse()
-        .expect("any 32 bytes are an X25519 secret")
 }
 
 fn derive(sealing_key: &[u8; 32], purpose: &[u8]) -> Zeroizing<[u8; 32]> {

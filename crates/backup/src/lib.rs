@@ -16,6 +16,7 @@ mod envelope;
 mod error;
 mod files;
 mod fold;
+pub mod key_file;
 mod keys;
 mod lineage;
 mod listing;
@@ -29,11 +30,11 @@ pub use archive::{
 };
 pub use catalog::{
     Ancestor, Catalog, Chain, Cutoff, Cutoffs, End, Fork, Gap, History, Newest, Point,
-    REFILL_REVISIONS_MAX, Range, Retention, Tail,
+    REFILL_REVISIONS_MAX, Range, Retention, Sizes, Tail, Trim, Usage,
 };
 pub use error::{Error, Result};
 pub use fold::{Folded, fold, open_segment, read_changes};
-pub use keys::{Keys, Recipients, Signer};
+pub use keys::{Keys, Recipients, Signer, require_signer};
 pub use lineage::{
     Ancestry, Branch, Cause, Checked, Entry, Lineage, Origin, Record, Takeover, publish, timeline,
 };
@@ -41,5 +42,5 @@ pub use listing::{ListedFull, Listing};
 pub use names::{FullKind, FullName, SegmentName, is_object_path};
 pub use segment::{Change, Context, Mark, SEGMENT_BYTES_MAX, Segment, SegmentBuilder};
 pub use target::{
-    Directory, Reserve, S3, S3Credentials, S3Options, Safeguards, Supervised, Target,
+    Directory, Reserve, S3, S3Credentials, S3Options, Safeguards, Space, Supervised, Target,
 };

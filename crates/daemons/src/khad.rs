@@ -45,6 +45,9 @@ pub enum Once {
         /// Also remove the components' logs
         #[arg(long)]
         logs: bool,
+        /// Also delete the built-in backups and their key files
+        #[arg(long)]
+        delete_backups: bool,
     },
     /// Stop this host's components gracefully at shutdown, after `khavip hand-over`
     ///

@@ -144,7 +144,7 @@ pub enum Command {
     Leave(LeaveArgs),
     /// Recover the cluster on this host alone after permanent quorum loss; rerun to resume
     Recover(RecoverArgs),
-    /// Delete this host's cluster data and keys; backups stay, and may hold the keys unencrypted; rerun to resume
+    /// Delete this host's cluster data and keys; its backups and their keys stay; rerun to resume
     Reset(ResetArgs),
     /// Restart a component, one host at a time; rerun to follow a restart in progress
     Restart(RestartArgs),

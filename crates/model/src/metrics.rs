@@ -95,7 +95,7 @@ metrics! {
     OPERATION_START "operation_start_timestamp_seconds" ["kind"] "When the oldest running operation of that kind began."
     AUTOMATION_PAUSED "automation_paused" [] "1 while the automation is paused on this host."
     AUTOMATION_ACTIONS "automation_actions_total" ["action"] "Automatic actions whose events this host has recorded since khad started."
-    BACKUP_ENABLED "backup_enabled" [] "1 if the spec has scheduled backups."
+    BACKUP_ENABLED "backup_enabled" [] "1 if the cluster takes scheduled backups."
     BACKUP_CONTINUOUS "backup_continuous" [] "1 if changes are backed up continuously."
     BACKUP_LAST "backup_last_success_timestamp_seconds" [] "When the newest full backup of the cluster was taken."
     BACKUP_DUE "backup_due_timestamp_seconds" [] "When the next full backup is due."

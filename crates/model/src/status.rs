@@ -123,8 +123,10 @@ pub struct KeyStatus {
 pub struct BackupStatus {
     /// The fingerprint of the key that signs this cluster's backups.
     pub signer: String,
-    /// The host that takes the scheduled backups; `None` without `spec.backup` or without a leader.
+    /// The host that takes the scheduled backups; `None` without backups or without a leader.
     pub host: Option<String>,
+    /// Each target's name, and where it keeps the backups.
+    pub targets: Vec<String>,
     /// The newest full backup that reached a target.
     pub last_full: Option<crate::state::BackupRecord>,
     /// When the next one is due.

@@ -349,7 +349,11 @@ fn the_last_host_cannot_leave_and_its_reset_ends_the_cluster(cluster: &Cluster) 
     let last = cluster.leader();
     cluster.step(&format!("{last} is the last one"));
     cluster.khactl(&last, &LEAVE).refused_with("KHA2080");
-    cluster.khactl(&last, &["reset", "--yes"]).ok();
+    let reset = ["reset", "--yes", "--force", "--delete-backups"];
+    cluster.khactl(&last, &reset[..2]).refused_with("KHA2090");
+    cluster.khactl(&last, &reset).ok();
+    cluster.await_idle(&last);
+    assert_eq!(files_below(&cluster.host(&last).data_dir()), [""; 0]);
     assert!(cluster.component_pids(&last).is_empty());
     assert_eq!(cluster.holders(), [""; 0]);
 }

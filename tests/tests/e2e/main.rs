@@ -2,6 +2,7 @@
 
 mod backup;
 mod bad_input;
+mod built_in;
 mod bundle;
 mod calm;
 mod check_failover;

@@ -2,6 +2,7 @@
 
 use khactl_backup::{Error, Target};
 use khactl_errors::codes;
+use khactl_model::spec::BUILT_IN;
 use khactl_model::state::Host;
 use khactl_proto::v1::{self, backup_copies_client::BackupCopiesClient};
 use std::path::Path;
@@ -51,6 +52,11 @@ impl PeerCopies {
             codes::TARGET_NOT_MOUNTED => Error::NotMounted { cause },
             // Version 0.2.0 reports a full disk with the general code.
             codes::TARGET_FULL | codes::INSUFFICIENT_DISK_SPACE => Error::TargetFull { cause },
+            codes::PEER_CALL_FAILED | codes::TARGET_NOT_FOUND | codes::HOST_REMOVED
+                if self.target == BUILT_IN =>
+            {
+                Error::HostUnavailable { cause }
+            }
             _ => Error::target(&self.host, error.cause),
         }
     }

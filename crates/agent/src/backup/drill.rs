@@ -129,7 +129,7 @@ async fn restore(
         ancestry_complete: true,
         point: None,
         keys: with_cluster_keys(cluster, Keys::default()),
-        signer: Some(Signer::derive(cluster.sealing().bytes()).fingerprint()),
+        signers: vec![Signer::derive(cluster.sealing().bytes()).fingerprint()],
     };
     let source = Source::Target(target.backend.clone()?);
     let Verified {

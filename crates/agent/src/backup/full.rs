@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use khactl_backup::{FullKind, FullName, Manifest, Record};
+use khactl_backup::{FullKind, FullName, Manifest, Record, Space};
 use khactl_errors::codes;
 use khactl_host::files::Owner;
 use khactl_model::command::Command;
@@ -18,7 +18,7 @@ use super::cluster_etcd;
 use super::create::{self, CONTEXT};
 use super::lineage;
 use super::prune::{Newest, prune};
-use super::targets::BackupTarget;
+use super::targets::{BackupTarget, reserve};
 use super::work::{WorkDir, require_space};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
@@ -119,6 +119,12 @@ pub(super) async fn start<'a>(
         .await
         .map_or(0, |status| status.db_size);
     require_space(CONTEXT, &work.path(""), size)?;
+    // Only a target that the operator has asked for is worth an eviction.
+    if targets.iter().all(|target| target.is_built_in) {
+        let space = Space::of(&work.path("")).unwrap_or_default();
+        let eviction = reserve(&member.cluster).eviction(space);
+        require_space(CONTEXT, &work.path(""), size + eviction.bytes)?;
+    }
     let recipients = create::recipients(&spec.recipients)?;
     let taken = create::take(
         member,

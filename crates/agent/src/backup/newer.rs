@@ -4,6 +4,7 @@ mod places;
 
 use khactl_backup::{Cutoff, Cutoffs, End, Record};
 use khactl_model::spec::ValidSpec;
+use khactl_plan::maintenance::backup::segments::IDLE_MS;
 use std::path::Path;
 
 use super::lineage;
@@ -12,8 +13,8 @@ use crate::state::cluster::Cluster;
 use crate::time;
 use places::Places;
 
-/// A serving cluster uploads a segment every three seconds, so its targets always differ by a few seconds.
-const CURRENT_MS: i64 = 10_000;
+/// A serving cluster's targets are up to one segment behind, and may differ by that one.
+const CURRENT_MS: i64 = IDLE_MS.cast_signed() + 10_000;
 /// A target of a serving cluster that is this far behind has missed backups.
 const STALE_MS: i64 = 120_000;
 
@@ -25,6 +26,8 @@ pub(crate) struct Restore<'a> {
     /// The spec of the restored cluster.
     pub spec: &'a ValidSpec,
     pub running: Option<&'a Cluster>,
+    /// This host's data directory, which may hold a built-in backup from before a reset.
+    pub data_dir: &'a Path,
     /// The operator has named a time, a revision or a history.
     pub has_point: bool,
     /// The backup's signer was checked, or the operator has confirmed the restore.
@@ -56,8 +59,9 @@ pub(crate) async fn than_backup(restore: &Restore<'_>) -> (Vec<String>, Option<C
 
     let mut places = Places::new(&full.cluster_id);
     if let Some(cluster) = restore.running {
-        places.add_own(cluster, restore.spec);
+        places.add_own(cluster, restore.spec, true);
     }
+    places.add_built_in(restore.data_dir);
     for spec in contents.state.readable_spec().iter().chain([restore.spec]) {
         places.add_of_backup(contents, spec, restore.is_trusted);
     }
@@ -119,7 +123,7 @@ pub(crate) async fn than_survivor(
     revision: i64,
 ) -> Vec<String> {
     let mut places = Places::new(&cluster.record.cluster_id);
-    places.add_own(cluster, spec);
+    places.add_own(cluster, spec, false);
     let (listed, mut warnings) = places.list().await;
     let ancestry = lineage::stored(cluster, &cluster.state())
         .unwrap_or_default()

@@ -2,10 +2,11 @@
 //!
 //! This is the automatic action `prune`.
 
-use khactl_backup::{Ancestry, Keys, Retention, read_archive};
+use khactl_backup::{Ancestry, Catalog, Keys, Retention, read_archive};
 use khactl_model::spec::BackupSpec;
 use khactl_plan::maintenance::backup::is_recent_restore;
 use std::fs::File;
+use std::path::Path;
 
 use super::targets::BackupTarget;
 use super::work::{WorkDir, require_space, usable_space};
@@ -30,18 +31,19 @@ pub(super) enum Newest {
     Unverified,
 }
 
-/// Prunes a target, and sets or clears its problem. Returns whether that succeeded.
+/// Prunes a target, and sets or clears its problem. Returns whether that succeeded. The built-in
+/// backup is left to its host.
 pub(super) async fn prune(
     member: &Member,
     spec: &BackupSpec,
     target: &BackupTarget,
     newest: Newest,
 ) -> bool {
-    if member.cluster.restored_at_ms.abs_diff(time::wall_ms()) < AFTER_RESTORE_MS {
-        return false;
+    if target.is_built_in {
+        target.set_problem(member, Activity::Prune, None);
+        return true;
     }
-    // Without etcd's cluster ID, the newest history may look like another cluster's.
-    let (ancestry, true) = lineage::known(&member.cluster).await else {
+    let Some(ancestry) = ancestry(&member.cluster).await else {
         return false;
     };
     let failure = delete_expired(&member.cluster, spec, target, &ancestry, newest)
@@ -51,6 +53,34 @@ pub(super) async fn prune(
     failure.is_none()
 }
 
+/// The cluster's past; `None` while nothing may be pruned.
+pub(super) async fn ancestry(cluster: &Cluster) -> Option<Ancestry> {
+    if cluster.restored_at_ms.abs_diff(time::wall_ms()) < AFTER_RESTORE_MS {
+        return None;
+    }
+    // Without etcd's cluster ID, the newest history may look like another cluster's.
+    let (ancestry, is_complete) = lineage::known(cluster).await;
+    is_complete.then_some(ancestry)
+}
+
+/// All that a target holds, and the part of it that is not protected from pruning.
+pub(super) async fn candidates(
+    cluster: &Cluster,
+    spec: &BackupSpec,
+    target: &BackupTarget,
+    ancestry: &Ancestry,
+) -> Result<(Catalog, Catalog), AgentError> {
+    let (catalog, checked) = lineage::read_checked(cluster, target, ancestry).await?;
+    lineage::replace_damaged(cluster, target, ancestry, &checked.damaged).await?;
+    let is_recent = is_recent_restore(spec, cluster.restored_at_ms, time::wall_ms());
+    let unprotected = catalog
+        .clone()
+        .without_undecided(ancestry, &cluster.state().note())
+        .without_shared(ancestry, cluster.restored_at_ms, is_recent)
+        .without_unconfirmed(ancestry, &checked);
+    Ok((catalog, unprotected))
+}
+
 async fn delete_expired(
     cluster: &Cluster,
     spec: &BackupSpec,
@@ -58,9 +88,7 @@ async fn delete_expired(
     ancestry: &Ancestry,
     newest: Newest,
 ) -> Result<(), AgentError> {
-    let cluster_id = &cluster.record.cluster_id;
-    let (catalog, checked) = lineage::read_checked(cluster, target, ancestry).await?;
-    lineage::replace_damaged(cluster, target, ancestry, &checked.damaged).await?;
+    let (_, catalog) = candidates(cluster, spec, target, ancestry).await?;
     let (kept, unverified) = (spec.retention, newest == Newest::Unverified);
     // If the newest is on another host, or this disk is too full for a copy, it cannot be verified, so the one before it stays too.
     let largest = catalog.fulls.iter().map(|(_, size)| *size).max();
@@ -74,14 +102,22 @@ async fn delete_expired(
         weekly: kept.weekly,
         monthly: kept.monthly,
     };
-    let is_recent = is_recent_restore(spec, cluster.restored_at_ms, time::wall_ms());
-    let catalog = catalog
-        .without_undecided(ancestry, &cluster.state().note())
-        .without_shared(ancestry, cluster.restored_at_ms, is_recent)
-        .without_unconfirmed(ancestry, &checked);
-    let expired = &catalog.prunable(&retention, cluster_id, ancestry);
-    if unverified && verifiable && !expired.is_empty() {
-        let fulls = catalog.own(ancestry).fulls.into_iter();
+    let expired = catalog.prunable(&retention, &cluster.record.cluster_id, ancestry);
+    let (own, verify_first) = (catalog.own(ancestry), unverified && verifiable);
+    delete(cluster, target, &own, &expired, verify_first).await
+}
+
+/// Deletes the `expired` objects. `verify_first` reads the newest full backup of `own` that stays.
+pub(super) async fn delete(
+    cluster: &Cluster,
+    target: &BackupTarget,
+    own: &Catalog,
+    expired: &[String],
+    verify_first: bool,
+) -> Result<(), AgentError> {
+    let cluster_id = &cluster.record.cluster_id;
+    if verify_first && !expired.is_empty() {
+        let fulls = own.fulls.iter().copied();
         let mut fulls = fulls.map(|(full, size)| (full.path(cluster_id), size));
         if let Some((path, size)) = fulls.rfind(|(path, _)| !expired.contains(path)) {
             verify(cluster, target, &path, size).await?;
@@ -100,11 +136,18 @@ async fn verify(
     size: u64,
 ) -> Result<(), AgentError> {
     let work = WorkDir::new(&cluster.config)?;
-    require_space(CONTEXT, &work.path(""), size)?;
-    let copy = &work.path("archive");
-    target
-        .with(|backend| async move { backend.get(path, copy, &|_| ()).await })
-        .await?;
+    let copy = &if target.is_built_in {
+        // It is on this host's disk, which may have no room for a copy.
+        Path::new(&target.location).join(path)
+    } else {
+        require_space(CONTEXT, &work.path(""), size)?;
+        let copy = work.path("archive");
+        let into = &copy;
+        target
+            .with(|backend| async move { backend.get(path, into, &|_| ()).await })
+            .await?;
+        copy
+    };
     let input = File::open(copy).map_err(|error| io_error(CONTEXT, copy, &error))?;
     let keys = with_cluster_keys(cluster, Keys::default());
     let read = blocking(move || read_archive(input, &keys, None, &mut std::io::sink(), u64::MAX));

@@ -28,7 +28,7 @@ pub(super) async fn after(
     let (cluster_id, (compacted, current)) =
         (&member.cluster.record.cluster_id, available.into_inner());
     let mut reads = Vec::new();
-    for target in targets {
+    for target in targets.iter().filter(|target| target.is_continuous) {
         reads.push(async move {
             // Read first, because segments move from the spool to the target.
             let queued = spool.queued(target).await;

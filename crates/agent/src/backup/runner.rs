@@ -1,7 +1,8 @@
-//! Runs this host's backup tasks: every host uploads what it has spooled, and the backup host does the rest.
+//! Runs this host's backup tasks: every host uploads what it has spooled and prunes its built-in
+//! backup, and the backup host does the rest.
 
 use futures::future::join_all;
-use khactl_model::spec::ValidSpec;
+use khactl_model::spec::{BackupSpec, ValidSpec};
 use khactl_model::state::{EtcdStage, SealedSecret};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,9 +12,8 @@ use tokio::sync::watch;
 use super::shipper::Unshipped;
 use super::spool::Spool;
 use super::targets::{BackupTarget, credentials_name, open_targets, reserve};
-use super::{drill, monitor, schedule, shipper};
+use super::{built_in, drill, monitor, schedule, shipper};
 use crate::state::agent::Agent;
-use crate::state::backup::Activity;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
 use crate::time;
@@ -24,6 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(PartialEq)]
 struct Setup {
     spec: Arc<ValidSpec>,
+    backup: BackupSpec,
     credentials: BTreeMap<String, SealedSecret>,
     hosts: Vec<(u64, bool)>,
 }
@@ -34,7 +35,7 @@ pub(crate) async fn run(agent: Arc<Agent>, member: Arc<Member>) {
         let active = setup(&member, &mut current);
         let work = async {
             if let Some(active) = &active {
-                Box::pin(serve(&agent, &member, &active.spec, &mut unshipped)).await;
+                Box::pin(serve(&agent, &member, active, &mut unshipped)).await;
             }
             std::future::pending::<()>().await;
         };
@@ -48,13 +49,13 @@ pub(crate) async fn run(agent: Arc<Agent>, member: Arc<Member>) {
 
 fn setup(member: &Member, current: &mut CurrentSpec) -> Option<Setup> {
     let state = member.cluster.state();
-    let spec = current
-        .active(&state)
-        .filter(|spec| spec.backup.is_some())?;
+    let spec = current.active(&state)?;
+    let backup = state.backups_under(&spec)?;
     let (mut credentials, prefix) = (state.secrets.clone(), credentials_name(""));
     credentials.retain(|name, _| name.starts_with(&prefix));
     member.membership.removed().is_none().then(|| Setup {
         spec,
+        backup,
         credentials,
         hosts: state
             .hosts
@@ -64,13 +65,8 @@ fn setup(member: &Member, current: &mut CurrentSpec) -> Option<Setup> {
     })
 }
 
-async fn serve(
-    agent: &Agent,
-    member: &Member,
-    spec: &ValidSpec,
-    unshipped: &mut Option<Unshipped>,
-) {
-    let Some(backup) = &spec.backup else { return };
+async fn serve(agent: &Agent, member: &Member, setup: &Setup, unshipped: &mut Option<Unshipped>) {
+    let backup = &setup.backup;
     let targets = open_targets(&member.cluster, backup);
     let spool = Spool::new(&member.cluster.config, &targets, reserve(&member.cluster));
     let uploads = join_all(targets.iter().map(|target| spool.upload(member, target)));
@@ -80,27 +76,27 @@ async fn serve(
             let ids: Vec<&str> = targets.iter().map(|target| target.id.as_str()).collect();
             member.backup.begin(&ids);
             tokio::select! {
-                () = take_backups(agent, member, spec, &targets, &spool, unshipped) => {}
+                () = take_backups(agent, member, setup, &targets, &spool, unshipped) => {}
                 () = until(|| !is_backup_host(member)) => {}
             }
             *unshipped = None;
             member
                 .backup
-                .forget(|activity| activity != Activity::Upload);
+                .forget(|activity| !activity.is_on_every_host());
         }
     };
-    tokio::join!(uploads, lead);
+    let bound = built_in::run(member, backup, &targets, || is_backup_host(member));
+    tokio::join!(uploads, lead, bound);
 }
 
 async fn take_backups(
     agent: &Agent,
     member: &Member,
-    spec: &ValidSpec,
+    Setup { spec, backup, .. }: &Setup,
     targets: &[BackupTarget],
     spool: &Spool,
     unshipped: &mut Option<Unshipped>,
 ) {
-    let Some(backup) = &spec.backup else { return };
     for target in targets {
         target.update_share(&member.cluster);
     }

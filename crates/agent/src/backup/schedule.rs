@@ -260,7 +260,7 @@ async fn needing_full(
             let holes = catalog.holes(ancestry, backup.retention.count.min(2) as usize);
             // Segments may yet fill a hole.
             let is_filling = !holes.is_empty()
-                && backup.continuous
+                && target.is_continuous
                 && (catching_up || check.refill.advance(member, &target.id, &holes));
             let tail = tail.filter(|tail| Some(tail.full.timeline) == timeline);
             let lacks = tail.is_none_or(|tail| {

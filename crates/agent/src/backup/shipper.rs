@@ -5,6 +5,8 @@ use khactl_errors::codes;
 use khactl_host::etcd::{EtcdClient, KeyChange, Position, Watched};
 use khactl_model::spec::{BackupSpec, ValidSpec};
 use khactl_model::state::ClusterState;
+use khactl_plan::maintenance::backup::segments::Pace;
+use khactl_plan::spec::encryption::storage_prefix;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -23,9 +25,6 @@ use crate::time;
 const CONTEXT: &str = "back up etcd's changes";
 /// Events carry no time, so the revision is noted this often. It is the resolution of `--to-time`.
 const MARK_EVERY: Duration = Duration::from_millis(500);
-const SEGMENT_MS: u64 = 3_000;
-/// An idle cluster still writes empty segments, to record that it was watched.
-const IDLE_SEGMENT_MS: u64 = 30_000;
 const SEGMENT_BYTES: usize = 4 << 20;
 /// A watch that is behind and delivers nothing for this long is replaced.
 const STALL_MS: u64 = 15_000;
@@ -74,7 +73,8 @@ struct Shipper<'a> {
     unavailable: i64,
     /// When changes were last skipped, by the wall clock. That stays a problem until there is a later full backup.
     skipped_ms: Option<i64>,
-    healthy_ms: u64,
+    /// The first failure since the last segment.
+    failing_ms: Option<u64>,
 }
 
 /// Never returns, unless continuous backup is off. Increments `started` whenever it has chosen a start revision.
@@ -92,12 +92,12 @@ pub(super) async fn run(
     let ready = require_version(&create::bundle_facts(spec).1)
         .and_then(|()| create::recipients(&backup.recipients));
     let recipients = match ready {
-        Ok(recipients) if backup.continuous => recipients,
+        Ok(recipients) if backup.is_continuous() => recipients,
         ready => {
             report_failure(
                 member,
                 Activity::Ship,
-                ready.err().filter(|_| backup.continuous),
+                ready.err().filter(|_| backup.is_continuous()),
             );
             started.send_replace(1);
             return;
@@ -116,7 +116,7 @@ pub(super) async fn run(
         building,
         unavailable: 0,
         skipped_ms: None,
-        healthy_ms: time::boot_ms(),
+        failing_ms: None,
     };
     loop {
         if let Err(failure) = shipper.follow().await {
@@ -128,7 +128,8 @@ pub(super) async fn run(
             {
                 let _ = shipper.spool_segment().await;
             }
-            if time::boot_ms() > shipper.healthy_ms + TOLERATED_MS {
+            let now_ms = time::boot_ms();
+            if now_ms > *shipper.failing_ms.get_or_insert(now_ms) + TOLERATED_MS {
                 report_failure(member, Activity::Ship, Some(failure));
             }
             time::pause(RETRY_EVERY).await;
@@ -149,8 +150,8 @@ fn require_version(etcd: &str) -> Result<(), AgentError> {
         codes::BACKUP_FAILING,
         CONTEXT,
         format!("it requires etcd 3.5.16 or later, and the bundle has {etcd:?}"),
-        "set spec.backup.continuous to false; full backups are still taken, but restoring one also requires that etcd \
-         version",
+        "upgrade etcd. Until then, you can set `continuous` and `builtIn` to false in spec.backup: the targets still get \
+         full backups, but restoring one also requires that etcd version",
     ))
 }
 
@@ -179,13 +180,21 @@ impl Shipper<'_> {
         let mut watch = etcd.watch(self.revision() + 1).await.map_err(failed)?;
         let mut marks = interval(MARK_EVERY);
         marks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut cut_ms, mut current_ms) = (time::boot_ms(), time::boot_ms());
+        let mut current_ms = time::boot_ms();
+        let prefix = storage_prefix(self.spec);
+        let mut pace = Pace::new(prefix.as_deref().unwrap_or("/registry/"), current_ms);
+        // The watch before this one may have left changes.
+        pace.expedite(current_ms);
+        let mut last_full = None;
         loop {
             tokio::select! {
                 watched = watch.next() => match watched.map_err(failed)? {
                     Watched::Changes(of, changes) if of == etcd_id => {
-                        self.push(changes)?;
                         current_ms = time::boot_ms();
+                        for change in &changes {
+                            pace.note(&change.key, current_ms);
+                        }
+                        self.push(changes)?;
                     }
                     Watched::Changes(..) => return Ok(()),
                     Watched::Compacted(revision) => {
@@ -215,16 +224,17 @@ impl Shipper<'_> {
             let Some(Unshipped { builder, .. }) = &self.building else {
                 return Ok(());
             };
-            let every_ms = if builder.has_changes() {
-                SEGMENT_MS
-            } else {
-                IDLE_SEGMENT_MS
-            };
-            if now_ms >= cut_ms + every_ms || builder.bytes() >= SEGMENT_BYTES {
+            // A full backup is a range of its own until the segments have reached it.
+            let state = self.member.cluster.state();
+            let full_ms = state.backups.last_full.as_ref().map(|it| it.created_at_ms);
+            if std::mem::replace(&mut last_full, full_ms) != full_ms {
+                pace.expedite(now_ms);
+            }
+            if pace.is_due(now_ms) || builder.bytes() >= SEGMENT_BYTES {
                 self.spool_segment().await?;
-                (cut_ms, self.healthy_ms) = (now_ms, now_ms);
-                let last_full = &self.member.cluster.state().backups.last_full;
-                if self.skipped_ms <= last_full.as_ref().map(|it| it.created_at_ms) {
+                pace.cut(now_ms);
+                self.failing_ms = None;
+                if self.skipped_ms <= last_full {
                     report_failure(self.member, Activity::Ship, None);
                 }
             }

@@ -2,6 +2,7 @@
 
 use khactl_backup::{
     Ancestry, Catalog, Chain, Keys, Manifest, Origin, Point, Target, fold, read_archive,
+    require_signer,
 };
 use khactl_errors::codes;
 use khactl_model::component::ComponentName;
@@ -49,8 +50,8 @@ pub(crate) struct Selection {
     /// `None`, for a drill: the newest that can be restored, also if a gap follows it, and never from an older full backup.
     pub point: Option<Point>,
     pub keys: Keys,
-    /// The fingerprint that must have signed it.
-    pub signer: Option<String>,
+    /// The fingerprints of which one must have signed it; empty to accept any.
+    pub signers: Vec<String>,
 }
 
 /// A complete and authenticated backup.
@@ -66,6 +67,8 @@ pub(crate) struct Verified {
     pub history: Catalog,
     /// When that was listed; 0 for a single archive.
     pub listed_at_ms: i64,
+    /// Whether its signer was compared with a known fingerprint.
+    pub signer_checked: bool,
     pub warnings: Vec<String>,
 }
 
@@ -94,13 +97,13 @@ pub(crate) async fn verify(
             let (manifest, mut contents) = unpack(&work, path, &wanted, note).await?;
             // The archive does not show which tokens were used or revoked later.
             Arc::make_mut(&mut contents.state).tokens.clear();
-            Ok(Verified::archive(work, manifest, contents))
+            Ok(Verified::archive(work, manifest, contents, &wanted))
         }
     }
 }
 
 impl Verified {
-    fn archive(work: WorkDir, manifest: Manifest, contents: Contents) -> Self {
+    fn archive(work: WorkDir, manifest: Manifest, contents: Contents, wanted: &Selection) -> Self {
         let description = &manifest.description;
         Self {
             data: Data {
@@ -118,6 +121,7 @@ impl Verified {
             at_ms: description.created_at_ms,
             manifest,
             contents,
+            signer_checked: !wanted.signers.is_empty(),
             warnings: Vec::new(),
         }
     }
@@ -178,7 +182,7 @@ async fn verify_target(
         damaged.push(refusal.cause);
         chain = earlier;
     };
-    let mut verified = Verified::archive(work, manifest, contents);
+    let mut verified = Verified::archive(work, manifest, contents, wanted);
     // Revisions that a foreign history has served count too: its clients may reach this cluster.
     verified.data.highest_revision = all.highest_revision();
     let folded = add_segments(
@@ -347,27 +351,15 @@ async fn unpack(
             id,
         ));
     }
-    let digits = |fingerprint: &str| {
-        fingerprint
-            .trim_start_matches("sha256:")
-            .to_ascii_lowercase()
-    };
-    if let Some(signer) = wanted
-        .signer
-        .as_ref()
-        .filter(|signer| digits(signer) != digits(&manifest.signer))
-    {
-        return Err(AgentError::new(
+    require_signer("the archive", &manifest.signer, &wanted.signers).map_err(|error| {
+        AgentError::new(
             codes::BACKUP_SIGNER_MISMATCH,
             CONTEXT,
-            format!(
-                "the archive is signed by {}, and not by {signer}",
-                manifest.signer
-            ),
+            error,
             "do not restore it unless you know where it comes from; `--signer` names the expected fingerprint, which is the \
              former one for a backup from before a rotation of the sealing key",
-        ));
-    }
+        )
+    })?;
     Ok((manifest, Contents::parse(CONTEXT, opened.entries)?))
 }
 

@@ -2,8 +2,8 @@
 //! even if this host is no longer the backup host.
 
 use futures::future::join_all;
-use khactl_backup::{Keys, Reserve, Segment, SegmentName};
-use khactl_host::network::disk_space;
+use khactl_backup::{Keys, Reserve, Segment, SegmentName, Space};
+use khactl_errors::codes;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -29,6 +29,8 @@ const BYTES_MAX_WHEN_SHORT: u64 = 64 << 20;
 /// Room for etcd's next log file. Segments may use the rest of the reserve, because after a recovery on a full disk they are the
 /// only backup.
 const FREE_BYTES_MIN: u64 = 96 << 20;
+/// Inodes for etcd's next log files and snapshots.
+const FREE_INODES_MIN: u64 = 1_000;
 const BLOCK_BYTES: u64 = 4096;
 const CONCURRENT_UPLOADS: usize = 8;
 const RETRY_FIRST: Duration = Duration::from_secs(1);
@@ -48,15 +50,17 @@ impl Spool {
     /// Deletes the queues of targets that are no longer configured.
     pub(super) fn new(config: &Config, targets: &[BackupTarget], reserve: Reserve) -> Self {
         let root = config.data(BACKUP_SPOOL);
-        let queues: Vec<PathBuf> = targets.iter().map(|target| root.join(&target.id)).collect();
+        let queue = |target: &BackupTarget| root.join(&target.id);
+        let queues: Vec<PathBuf> = targets.iter().map(queue).collect();
         for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
             if !queues.contains(&entry.path()) {
                 remove(&entry.path());
             }
         }
+        let continuous = targets.iter().filter(|target| target.is_continuous);
         Self {
+            queues: continuous.map(queue).collect(),
             root,
-            queues,
             added: watch::Sender::default(),
             reserve,
             bytes: BYTES_MAX.into(),
@@ -70,7 +74,22 @@ impl Spool {
         path: &str,
         bytes: Vec<u8>,
     ) -> Result<(), AgentError> {
-        self.trim_backlog(member, bytes.len() as u64).await;
+        let space = Space::of(&member.cluster.config.data_dir).unwrap_or_default();
+        let is_short = !self.reserve.of(space).fits(space.free) && space.total.bytes > 0;
+        self.trim_backlog(member, bytes.len() as u64, is_short)
+            .await;
+        if space.free.files < FREE_INODES_MIN.min(space.total.files / 40) {
+            return Err(AgentError::new(
+                codes::INSUFFICIENT_DISK_SPACE,
+                CONTEXT,
+                format!(
+                    "{} has only {} free inodes",
+                    self.root.display(),
+                    space.free.files
+                ),
+                "delete files on that file system; `df -i` shows its inodes",
+            ));
+        }
         require_space_with_reserve(CONTEXT, &self.root, bytes.len() as u64 + FREE_BYTES_MIN)?;
         let name = path.rsplit('/').next().unwrap_or_default().to_owned();
         let (root, queues) = (self.root.clone(), self.queues.clone());
@@ -105,10 +124,8 @@ impl Spool {
     }
 
     /// Trims the backlog of lagging targets, to preserve disk space for etcd and the other targets.
-    async fn trim_backlog(&self, member: &Member, size: u64) {
-        let short =
-            disk_space(&self.root).is_ok_and(|space| space.free < self.reserve.bytes(space.total));
-        let limit = if short {
+    async fn trim_backlog(&self, member: &Member, size: u64, is_short: bool) {
+        let limit = if is_short {
             BYTES_MAX_WHEN_SHORT
         } else {
             BYTES_MAX

@@ -1,15 +1,18 @@
-//! Resolves `spec.backup.targets` to the targets that this host uses.
+//! Resolves the built-in backup and `spec.backup.targets` to the targets that this host uses.
 
+use khactl_backup::key_file::BUILT_IN_DIRECTORY;
 use khactl_backup::{
     Directory, Reserve, S3, S3Credentials, S3Options, Safeguards, Supervised, Target,
 };
 use khactl_errors::codes;
-use khactl_model::spec::{BackupSpec, S3Spec, TargetSpec, ValidSpec};
+use khactl_model::nodes::NODE_DATA_DIR;
+use khactl_model::spec::{BUILT_IN, BackupSpec, DirectorySpec, S3Spec, TargetSpec, ValidSpec};
 use khactl_model::state::{ClusterState, Role};
 use khactl_model::status::Problem;
 use khactl_pki::SealingKey;
 use khactl_plan::etcd_quota_bytes;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -36,6 +39,10 @@ pub(crate) struct BackupTarget {
     pub location: String,
     /// Whether this host can read the backups. False for copies on another host.
     pub readable: bool,
+    /// Whether it is a copy of the built-in backup, which its own host prunes.
+    pub is_built_in: bool,
+    /// Whether it gets segments.
+    pub(super) is_continuous: bool,
     /// The storage backend, or the error that prevented opening it.
     pub backend: Result<Arc<dyn Target>, AgentError>,
     /// Held while a full backup is stored here and the older ones are pruned.
@@ -69,12 +76,16 @@ impl BackupTarget {
         activity: Activity,
         failure: Option<&AgentError>,
     ) {
+        let is_absent = failure.is_some_and(|failure| self.is_absent(failure));
         let (code, what) = match activity {
-            Activity::Prune => (codes::PRUNING_FAILED, "old backups cannot be deleted from"),
+            _ if is_absent => (codes::TARGET_UNRESPONSIVE, "no host answers for"),
+            Activity::Prune | Activity::Bound => {
+                (codes::PRUNING_FAILED, "old backups cannot be deleted from")
+            }
             _ => (codes::TARGET_FAILING, "backups do not reach"),
         };
         // Only the backup host tries again, so nothing would clear the problem elsewhere. A command shows the failure itself.
-        let retried = activity == Activity::Upload
+        let retried = activity.is_on_every_host()
             || member.backup.host(crate::time::boot_ms()) == Some(member.cluster.record.host_id);
         let found = failure.filter(|_| retried).map(|failure| Problem {
             code: code.to_owned(),
@@ -86,6 +97,11 @@ impl BackupTarget {
         member.backup.note(&self.id, activity, found);
     }
 
+    /// Whether this is another host's built-in backup, and `failure` says only that it is absent.
+    pub(super) fn is_absent(&self, failure: &AgentError) -> bool {
+        self.is_built_in && !self.readable && failure.code == codes::TARGET_UNRESPONSIVE
+    }
+
     /// The general advice for a failing target is about addresses and credentials, which a copy on a host does not have.
     fn advice(&self, failure: &AgentError) -> String {
         match self.id.split_once('@') {
@@ -94,6 +110,9 @@ impl BackupTarget {
                     "check that {host} is up, that khad runs there, and that it can write to {}",
                     self.location
                 )
+            }
+            Some((_, host)) if self.is_built_in && failure.code == codes::TARGET_FULL => {
+                format!("free or add disk space for {} on {host}", self.location)
             }
             _ => failure.advice.clone(),
         }
@@ -115,34 +134,50 @@ impl BackupTarget {
     }
 }
 
-/// Returns `spec.backup`.
+/// The backups that the cluster takes.
 ///
 /// # Errors
-/// The spec configures no backups.
-pub(crate) fn configured<'a>(
+/// It takes none.
+pub(crate) fn configured(
     context: &str,
-    spec: &'a ValidSpec,
-) -> Result<&'a BackupSpec, AgentError> {
-    spec.backup.as_ref().ok_or_else(|| {
+    cluster: &Cluster,
+    spec: &ValidSpec,
+) -> Result<BackupSpec, AgentError> {
+    cluster.state().backups_under(spec).ok_or_else(|| {
         AgentError::new(
             codes::TARGET_NOT_FOUND,
             context,
-            "the spec has no backup targets",
-            "add `spec.backup` (docs/operating/backup.md), or write a single archive with `khactl backup create --out FILE --recipient KEY`",
+            "the cluster has neither the built-in backup nor a backup target",
+            "add a target to `spec.backup` (docs/operating/backup.md), or write a single archive with `khactl backup create --out FILE --recipient KEY`",
         )
     })
 }
 
-/// Opens all targets, buckets first.
+/// This host's directory of the built-in backup, which every control-plane host has.
+pub(crate) fn built_in_directory(cluster: &Cluster) -> String {
+    let directory = cluster.config.data(BUILT_IN_DIRECTORY);
+    directory.to_string_lossy().into_owned()
+}
+
+/// Opens all targets: buckets first, and the built-in backup last.
 pub(crate) fn open_targets(cluster: &Cluster, spec: &BackupSpec) -> Vec<BackupTarget> {
     let state = cluster.state();
     let mut targets = Vec::new();
-    for (name, entry) in &spec.targets {
+    let built_in = spec.built_in.then(|| {
+        TargetSpec::Directory(DirectorySpec {
+            directory: built_in_directory(cluster),
+            all_hosts: true,
+        })
+    });
+    let named = spec.targets.iter().map(|(name, entry)| (&**name, entry));
+    for (name, entry) in named.chain(built_in.iter().map(|entry| (BUILT_IN, entry))) {
         let share = entry.is_share().then(|| (entry.clone(), Arc::default()));
         let target = |id: String, readable, found| BackupTarget {
             id,
             location: entry.location().to_owned(),
             readable,
+            is_built_in: name == BUILT_IN,
+            is_continuous: name == BUILT_IN || spec.continuous,
             backend: found,
             upload: Arc::default(),
             published: Arc::default(),
@@ -161,12 +196,12 @@ pub(crate) fn open_targets(cluster: &Cluster, spec: &BackupSpec) -> Vec<BackupTa
                 let opened = credentials(cluster, name, bucket)
                     .and_then(|found| open_s3(bucket, found))
                     .map(|opened| supervised(opened, entry.location()));
-                targets.insert(0, target(name.clone(), true, opened));
+                targets.insert(0, target(name.to_owned(), true, opened));
             }
             TargetSpec::Directory(directory) if !directory.all_hosts => {
                 let established = share.as_ref().map(|(_, flag)| Arc::clone(flag));
                 let opened = open_directory(cluster, &directory.directory, established);
-                targets.push(target(name.clone(), true, Ok(Arc::new(opened))));
+                targets.push(target(name.to_owned(), true, Ok(Arc::new(opened))));
             }
             TargetSpec::Directory(directory) => {
                 let hosts = state.hosts.values();
@@ -204,12 +239,17 @@ pub(crate) fn open_directory(
     })
 }
 
-/// The space that backups leave to this host's etcd.
+/// The space that backups leave to this host's etcd and kubelet.
 pub(super) fn reserve(cluster: &Cluster) -> Reserve {
     let spec = cluster.state().readable_spec();
     Reserve {
         etcd_directory: cluster.config.data("etcd"),
         quota_bytes: spec.map_or(0, |spec| etcd_quota_bytes(&spec)),
+        // khanode's kubelet, or else kubeadm's.
+        kubelet_files: vec![
+            Path::new(NODE_DATA_DIR).join("kubelet.yaml"),
+            "/var/lib/kubelet/config.yaml".into(),
+        ],
     }
 }
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::error::AgentError;
-use crate::lifecycle::{reset, shutdown};
+use crate::lifecycle::reset::{self, Extras};
+use crate::lifecycle::shutdown;
 use crate::net::{NetError, UnixSocket};
 use crate::time;
 use anyhow::{Context, bail};
@@ -36,16 +37,16 @@ const RELEASE_TIMEOUT_MS: u64 = 2_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// `khad reset`: one line of JSON, either `{"kept": […]}` or `{"refused": {…}}`.
-pub(crate) async fn reset(config: Config, force: bool, logs: bool) -> anyhow::Result<()> {
-    let kept = reset::kept(&config, logs);
-    let result = match clean(&config, force, logs).await {
+pub(crate) async fn reset(config: Config, force: bool, extras: Extras) -> anyhow::Result<()> {
+    let kept = reset::kept(&config, extras);
+    let result = match clean(&config, force, extras).await {
         Ok(()) => json!({ "kept": kept }),
         Err(error) => json!({ "refused": error }),
     };
     writeln!(std::io::stdout(), "{result}").context("writing the result")
 }
 
-async fn clean(config: &Config, force: bool, logs: bool) -> Result<(), AgentError> {
+async fn clean(config: &Config, force: bool, extras: Extras) -> Result<(), AgentError> {
     // Lock even with `force`: the operator may be unaware of a khad that uses another socket.
     let store = lock_store(config).await?;
     reset::check_offline(config, force).await?;
@@ -60,7 +61,7 @@ async fn clean(config: &Config, force: bool, logs: bool) -> Result<(), AgentErro
     let processes = Processes::open(&config.data("state"), &config.log_dir)
         .await
         .map_err(|error| failed(&error))?;
-    reset::mark(config, logs).await?;
+    reset::mark(config, extras).await?;
     reset::clean(config, &processes).await?;
     drop((socket, store));
     Ok(())

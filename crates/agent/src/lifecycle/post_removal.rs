@@ -16,6 +16,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
+use crate::backup::key_file;
 use crate::config::sibling_binary;
 use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
@@ -98,6 +99,7 @@ async fn try_clean_up(agent: &Agent, removal: &RemovalRecord) -> Result<(), Agen
         // Delete the keys only once the record is saved, or the next start would try to load them.
         saved?;
         agent.store.forget_keys().await?;
+        key_file::delete(&agent.config, removal.cluster_id()).await?;
         crate::nodes::local::reset(&agent.config, removal.cluster_id()).await?;
     }
     Ok(())

@@ -5,13 +5,19 @@
 //!         └ any start of khad, or `khad reset`, resumes from here                       (state/reset last)
 //! ```
 //!
-//! It keeps user accounts, `/etc/khactl`, imported bundles, backups, unknown files, and, without `--logs`, the logs.
+//! It keeps user accounts, `/etc/khactl`, imported bundles, unknown files and backup targets.
+//! It keeps the logs without `--logs`, and the built-in backup with its key files without
+//! `--delete-backups`, unless the cluster has removed this host.
 
+use khactl_backup::key_file::{BUILT_IN_DIRECTORY, KEY_DIRECTORY};
 use khactl_errors::{chain, codes};
 use khactl_host::HostError;
 use khactl_host::files::{self, Attributes};
 use khactl_host::process::Processes;
+use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
+use khactl_model::rehearsal::is_rehearsal;
+use khactl_model::state::OperationState;
 use khactl_plan::maintenance::copies::reset_warning;
 use khactl_proto::KHAVIP_LOCK;
 use khactl_sys::tree;
@@ -25,13 +31,17 @@ use crate::error::AgentError;
 use crate::lifecycle::post_removal::clear_kernel;
 use crate::lifecycle::{copies, membership};
 use crate::state::agent::Agent;
+use crate::state::cluster::Cluster;
 use crate::state::local_store::IDENTITY;
+use crate::state::removal::RemovalRecord;
 
 const CONTEXT: &str = "clean this host";
 /// The marker of a reset in progress. It is written first and removed last.
 const MARKER: &str = "state/reset";
-/// The marker's content if the logs are to be deleted too.
-const LOGS: &[u8] = b"logs";
+const DEPARTED: &str = "state/departed.json";
+/// The words in the marker that say what else is to be deleted.
+const LOGS: &str = "logs";
+const BACKUPS: &str = "backups";
 const MARKER_BYTES_MAX: u64 = 1 << 10;
 /// The grace period for each component: khavip hands the VIP over and drains, and etcd flushes its state.
 const GRACE: Duration = Duration::from_secs(5);
@@ -58,6 +68,39 @@ const STOP_ORDER: [ComponentName; 5] = [
     ComponentName::Etcd,
 ];
 
+/// What a reset deletes only on request.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Extras {
+    pub logs: bool,
+    /// The built-in backups and their key files.
+    pub backups: bool,
+}
+
+impl Extras {
+    fn marker(self) -> Vec<u8> {
+        let words = [(self.logs, LOGS), (self.backups, BACKUPS)].into_iter();
+        let words: Vec<_> = words.filter_map(|(on, word)| on.then_some(word)).collect();
+        words.join(" ").into_bytes()
+    }
+
+    fn of_marker(content: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(content);
+        let has = |word| text.split(' ').any(|found| found == word);
+        Self {
+            logs: has(LOGS),
+            backups: has(BACKUPS),
+        }
+    }
+
+    /// The subdirectories of the data directory that are deleted, except `state`.
+    fn directories(self) -> impl Iterator<Item = &'static str> {
+        let backups = self.backups.then_some([BUILT_IN_DIRECTORY, KEY_DIRECTORY]);
+        OWNED_DIRECTORIES
+            .into_iter()
+            .chain(backups.into_iter().flatten())
+    }
+}
+
 /// A warning if a reset may delete the last intact copy of the cluster's etcd data.
 pub(crate) async fn warning(agent: &Agent) -> Option<String> {
     let member = agent
@@ -72,8 +115,8 @@ pub(crate) async fn warning(agent: &Agent) -> Option<String> {
 /// Checks whether this host may be reset, using the running agent's state.
 ///
 /// # Errors
-/// Without `force`: the host is one of several in a cluster that is running or unreachable. A partitioned host cannot distinguish
-/// itself from the last surviving one.
+/// Without `force`: the host is the last member of a cluster, or one of several in a cluster that is
+/// running or unreachable. A partitioned host cannot distinguish itself from the last surviving one.
 pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> {
     let Some(member) = agent.member() else {
         if !force && agent.damage.borrow().is_some() {
@@ -96,7 +139,7 @@ pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> 
                 .hosts
                 .contains_key(&member.cluster.record.host_name))
     {
-        return Ok(());
+        return check_last_member(&member.cluster);
     }
     let removed = membership::was_removed(&member).await.map_err(|error| {
         membership_unknown(&format!(
@@ -136,6 +179,26 @@ pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> 
     ))
 }
 
+/// Refuses the reset of the only member, unless it is a rehearsal copy or its cluster is unfinished.
+fn check_last_member(cluster: &Cluster) -> Result<(), AgentError> {
+    let (state, record) = (cluster.state(), &cluster.record);
+    let init = state.operation_of(OperationKind::Init, &record.host_name);
+    let is_unfinished = init.is_some_and(|(_, init)| init.state == OperationState::Running);
+    if state.cluster.is_none() || is_unfinished || is_rehearsal(&state) {
+        return Ok(());
+    }
+    Err(AgentError::new(
+        codes::RESET_HOST_NEEDED,
+        CONTEXT,
+        format!(
+            "{} is the only member of cluster {}, so a reset destroys the cluster",
+            record.host_name, record.cluster_name
+        ),
+        "to keep the cluster, join another host first, and then run `khactl leave` here. To \
+         destroy it, add `--force`; nothing was changed",
+    ))
+}
+
 /// Checks whether this host may be reset while no agent is running.
 ///
 /// # Errors
@@ -147,7 +210,7 @@ pub(crate) async fn check_offline(config: &Config, force: bool) -> Result<(), Ag
             .map(|found| found.is_some())
             .map_err(|error| failed(&error))
     };
-    let free = force || exists("state/departed.json").await? || exists(MARKER).await?;
+    let free = force || exists(DEPARTED).await? || exists(MARKER).await?;
     let member = exists("state/member.json").await?
         || exists(IDENTITY).await?
         || exists("raft/CURRENT").await?;
@@ -173,9 +236,9 @@ fn membership_unknown(why: &str) -> AgentError {
 ///
 /// # Errors
 /// See `mark`.
-pub(crate) async fn begin(agent: &Agent, logs: bool) -> Result<Vec<String>, AgentError> {
-    mark(&agent.config, logs).await?;
-    let kept = kept(&agent.config, logs);
+pub(crate) async fn begin(agent: &Agent, extras: Extras) -> Result<Vec<String>, AgentError> {
+    mark(&agent.config, extras).await?;
+    let kept = kept(&agent.config, extras);
     agent.reset_requested.notify_one();
     Ok(kept)
 }
@@ -189,12 +252,12 @@ pub(crate) async fn is_begun(config: &Config) -> Result<bool, AgentError> {
     Ok(found.map_err(|error| failed(&error))?.is_some())
 }
 
-/// Writes the marker, so that every start of khad resumes the reset. `logs` also deletes the logs.
+/// Writes the marker, so that every start of khad resumes the reset.
 ///
 /// # Errors
 /// The reset would delete files that are not khactl's, or the file system's error.
-pub(crate) async fn mark(config: &Config, logs: bool) -> Result<(), AgentError> {
-    refuse_foreign_files(config, logs)?;
+pub(crate) async fn mark(config: &Config, extras: Extras) -> Result<(), AgentError> {
+    refuse_foreign_files(config, extras)?;
     for (directory, mode) in [
         (config.data_dir.clone(), 0o711),
         (config.data("state"), 0o700),
@@ -203,10 +266,13 @@ pub(crate) async fn mark(config: &Config, logs: bool) -> Result<(), AgentError> 
             .await
             .map_err(|error| failed(&error))?;
     }
-    let text = if logs { LOGS.to_vec() } else { Vec::new() };
-    files::write(config.data(MARKER), text, Attributes::mode(0o600))
-        .await
-        .map_err(|error| failed(&error))
+    files::write(
+        config.data(MARKER),
+        extras.marker(),
+        Attributes::mode(0o600),
+    )
+    .await
+    .map_err(|error| failed(&error))
 }
 
 /// Performs a marked reset. The agent's tasks must have stopped. Safe to interrupt and repeat.
@@ -217,9 +283,9 @@ pub(crate) async fn clean(config: &Config, processes: &Processes) -> Result<(), 
     let content = files::read(config.data(MARKER), MARKER_BYTES_MAX)
         .await
         .map_err(|error| failed(&error))?;
-    let logs = content.is_some_and(|content| content == LOGS);
+    let extras = Extras::of_marker(&content.unwrap_or_default());
     // Again, because a reset may resume long after it was marked.
-    refuse_foreign_files(config, logs)?;
+    refuse_foreign_files(config, extras)?;
     processes
         .adopt_all("")
         .await
@@ -232,11 +298,18 @@ pub(crate) async fn clean(config: &Config, processes: &Processes) -> Result<(), 
     }
     processes.remove_cgroups().await;
     clear_kernel(&config.run_dir).await?;
-    for path in single_files(config, logs) {
+    for path in single_files(config, extras) {
         remove(&path).await?;
     }
-    for below in OWNED_DIRECTORIES {
+    for below in extras.directories() {
         remove(&config.data(below)).await?;
+    }
+    if let Some(copy) = copy_of_former_cluster(config) {
+        remove(&copy).await?;
+    }
+    for below in [BUILT_IN_DIRECTORY, KEY_DIRECTORY] {
+        // This fails unless the directory is empty.
+        let _ = std::fs::remove_dir(config.data(below));
     }
     fetched::remove(config)
         .await
@@ -254,10 +327,19 @@ pub(crate) async fn clean(config: &Config, processes: &Processes) -> Result<(), 
     Ok(())
 }
 
+/// The built-in backup of a cluster that has removed this host, and has thereby deleted its key.
+fn copy_of_former_cluster(config: &Config) -> Option<PathBuf> {
+    let record = std::fs::read(config.data(DEPARTED)).ok()?;
+    let record: RemovalRecord = serde_json::from_slice(&record).ok()?;
+    let directory = config.data(BUILT_IN_DIRECTORY);
+    let name = names_in(&directory).take(record.cluster_id())?;
+    Some(directory.join(name))
+}
+
 /// The files that a reset removes from directories which it otherwise leaves alone.
-fn single_files(config: &Config, logs: bool) -> Vec<PathBuf> {
+fn single_files(config: &Config, extras: Extras) -> Vec<PathBuf> {
     let mut paths = KHAVIP_FILES.map(|name| config.run_dir.join(name)).to_vec();
-    if logs {
+    if extras.logs {
         let names = names_in(&config.log_dir).into_iter();
         paths.extend(
             names
@@ -270,7 +352,7 @@ fn single_files(config: &Config, logs: bool) -> Vec<PathBuf> {
 
 /// Refuses a reset that would cross into a mounted file system or follow a symbolic link. One of khactl's own directories may
 /// be a mount point, such as a dedicated disk for etcd: it is emptied.
-fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), AgentError> {
+fn refuse_foreign_files(config: &Config, extras: Extras) -> Result<(), AgentError> {
     let unreadable = |error| {
         AgentError::new(
             codes::RESET_INCOMPLETE,
@@ -280,12 +362,13 @@ fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), AgentError> {
         )
     };
     let mut mounts = BTreeSet::new();
-    for below in OWNED_DIRECTORIES.into_iter().chain(["state"]) {
+    for below in extras.directories().chain(["state"]) {
         mounts.extend(tree::nested_mount(&config.data(below)).map_err(unreadable)?);
     }
-    for path in single_files(config, logs)
+    for path in single_files(config, extras)
         .into_iter()
         .chain(fetched::directories(config))
+        .chain(copy_of_former_cluster(config))
     {
         mounts.extend(tree::mounts_within(&path).map_err(unreadable)?);
     }
@@ -313,26 +396,39 @@ fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), AgentError> {
 }
 
 /// Describes to the operator what a reset keeps.
-pub(crate) fn kept(config: &Config, logs: bool) -> Vec<String> {
+pub(crate) fn kept(config: &Config, extras: Extras) -> Vec<String> {
     let mut kept = vec![
         "/etc/khactl: your configuration files".to_owned(),
         "the khactl-* user accounts, which cannot log in".to_owned(),
     ];
-    if !logs {
+    if !extras.logs {
         let directory = config.log_dir.display();
         kept.push(format!(
             "{directory}: the components' logs; `khactl reset --logs` removes them"
         ));
     }
-    let fetched = fetched::directories(config);
+    let mut deleted = fetched::directories(config);
+    deleted.extend(copy_of_former_cluster(config));
     for name in names_in(&config.data_dir) {
         let directory = config.data_dir.join(&name);
         let inside = names_in(&directory);
-        let is_fetched = |bundle: &String| fetched.contains(&directory.join(bundle));
-        let all_fetched = !inside.is_empty() && inside.iter().all(is_fetched);
-        if name != "state" && !OWNED_DIRECTORIES.contains(&name.as_str()) && !all_fetched {
-            kept.push(directory.display().to_string());
+        let is_deleted = |entry: &String| deleted.contains(&directory.join(entry));
+        let is_emptied = !inside.is_empty() && inside.iter().all(is_deleted);
+        if name == "state" || is_emptied || extras.directories().any(|own| own == name) {
+            continue;
         }
+        let directory = directory.display();
+        kept.push(match name.as_str() {
+            KEY_DIRECTORY | BUILT_IN_DIRECTORY if inside.is_empty() => continue,
+            KEY_DIRECTORY => format!(
+                "{directory}: this disk still holds the cluster's keys and data, because these \
+                 files open the built-in backup; `khactl reset --delete-backups` deletes both"
+            ),
+            BUILT_IN_DIRECTORY => {
+                format!("{directory}: the built-in backup, for `khactl backup restore {directory}`")
+            }
+            _ => directory.to_string(),
+        });
     }
     kept
 }
@@ -395,7 +491,16 @@ mod tests {
         for directory in ["state", "raft", "backups", "bundles/v1.2.3"] {
             std::fs::create_dir_all(config.data(directory)).unwrap();
         }
-        let listed = |logs: bool| kept(&config, logs).join("\n");
+        let listed = |logs: bool| {
+            kept(
+                &config,
+                Extras {
+                    logs,
+                    backups: false,
+                },
+            )
+            .join("\n")
+        };
         let has = |text: &str, below: &str| {
             let path = config.data(below).display().to_string();
             text.lines().any(|line| line == path)
@@ -403,5 +508,12 @@ mod tests {
         assert!(listed(false).contains("/var/log/khactl") && !listed(true).contains("/var/log"));
         assert!(has(&listed(true), "backups") && has(&listed(true), "bundles"));
         assert!(!has(&listed(true), "state") && !has(&listed(true), "raft"));
+
+        std::fs::create_dir_all(config.data(KEY_DIRECTORY).join("c1.key")).unwrap();
+        assert!(listed(true).contains("still holds the cluster's keys"));
+        let all = Extras::of_marker(b"logs backups");
+        assert!(all.logs && !kept(&config, all).concat().contains(KEY_DIRECTORY));
+        assert_eq!(all.marker(), b"logs backups");
+        assert!(!Extras::of_marker(b"logs").backups);
     }
 }

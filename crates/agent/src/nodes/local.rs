@@ -58,7 +58,7 @@ pub(crate) async fn reset(config: &Config, cluster_id: &str) -> Result<(), Agent
         let outcome = khanode
             .reset(v1::ResetRequest {
                 force: true,
-                logs: false,
+                ..Default::default()
             })
             .await;
         outcome.map_err(|status| error("reset a removed host's node agent", &status))?;

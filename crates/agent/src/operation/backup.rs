@@ -64,7 +64,7 @@ pub(crate) async fn create(
                 "add `--out FILE`",
             ));
         }
-        let backup = configured(context, &spec)?;
+        let backup = &configured(context, &member.cluster, &spec)?;
         let stored = full::store(
             member,
             backup,
@@ -79,7 +79,7 @@ pub(crate) async fn create(
     let of_spec = spec.backup.as_ref().map(|backup| &backup.recipients);
     let keys = Some(&request.recipients)
         .filter(|keys| !keys.is_empty())
-        .or(of_spec);
+        .or(of_spec.filter(|keys| !keys.is_empty()));
     let recipients = match keys {
         _ if request.unencrypted => None,
         Some(keys) => Some(create::recipients(keys)?),
@@ -149,7 +149,7 @@ pub(crate) async fn list(cluster: &Cluster) -> Result<Vec<Listing>, AgentError> 
     let context = "list the backups";
     let spec = managed_spec(context, &cluster.state())?;
     let (targets, id) = (
-        open_targets(cluster, configured(context, &spec)?),
+        open_targets(cluster, &configured(context, cluster, &spec)?),
         &cluster.record.cluster_id,
     );
     let (ancestry, mut reads) = (&lineage::known(cluster).await.0, Vec::new());
@@ -184,7 +184,7 @@ pub(crate) async fn delete_history(
     // An outdated record of this cluster's timelines could make one of them look foreign.
     cluster.barrier_for(histories::CONTEXT).await?;
     let spec = managed_spec(histories::CONTEXT, &cluster.state())?;
-    let targets = open_targets(cluster, configured(histories::CONTEXT, &spec)?);
+    let targets = open_targets(cluster, &configured(histories::CONTEXT, cluster, &spec)?);
     histories::delete(cluster, &targets, &request.id, request.confirmed).await
 }
 
@@ -205,7 +205,8 @@ pub(crate) async fn drill(
     );
     let spec = managed_spec(context, &member.cluster.state())?;
     create::require_control_plane(context, &member.cluster)?;
-    let mut targets = open_targets(&member.cluster, configured(context, &spec)?);
+    let backup = configured(context, &member.cluster, &spec)?;
+    let mut targets = open_targets(&member.cluster, &backup);
     targets.retain(|target| name.is_empty() || target.id.split('@').next() == Some(name));
     if targets.is_empty() {
         return Err(AgentError::new(

@@ -10,7 +10,8 @@ mod clean;
 mod node_changes;
 mod running;
 
-use khactl_backup::{Ancestry, Cutoffs, Directory, Keys, Point, S3Credentials};
+use khactl_backup::key_file::{self, BUILT_IN_DIRECTORY};
+use khactl_backup::{Ancestry, Cutoffs, Directory, Keys, Point, S3Credentials, Signer};
 use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::rehearsal::is_rehearsal;
@@ -111,6 +112,7 @@ fn is_being_created(cluster: &Cluster) -> bool {
 }
 
 /// Fetches and verifies the backup that a request names. A running cluster adds its own key, and expects its own ID and signer.
+/// Without `--key`, the keys and signers come from the key files that khad has kept.
 async fn verify(
     agent: &Agent,
     running: Option<&Cluster>,
@@ -118,9 +120,16 @@ async fn verify(
     progress: &Progress<'_>,
 ) -> Result<Verified, AgentError> {
     let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+    let (data_dir, path) = (&agent.config.data_dir, Path::new(&request.source));
     let keys = match (given(&request.identities), running) {
         (Some(text), _) => Keys::parse(&text).map_err(|error| backup_error(CONTEXT, &error))?,
-        (None, _) => Keys::default(),
+        (None, None) => key_file::find(Some(data_dir), path),
+        // Others may write to a target, and may have stolen a key that has been rotated since.
+        (None, Some(_)) if !is_below(path, &data_dir.join(BUILT_IN_DIRECTORY)) => Keys::default(),
+        (None, Some(cluster)) => {
+            let text = crate::backup::key_file::text(cluster).await?;
+            Keys::parse(&text).map_err(|error| backup_error(CONTEXT, &error))?
+        }
     };
     let mut wanted = Selection {
         cluster_id: given(&request.cluster_id),
@@ -128,16 +137,18 @@ async fn verify(
         ancestry: Ancestry::default(),
         ancestry_complete: true,
         point: Some(point(request)),
+        signers: keys.signers().to_vec(),
         keys,
-        signer: given(&request.signer),
     };
     if let Some(cluster) = running {
         (wanted.ancestry, wanted.ancestry_complete) = crate::backup::lineage::known(cluster).await;
         wanted.keys = with_cluster_keys(cluster, wanted.keys);
-        wanted.signer.get_or_insert_with(|| {
-            khactl_backup::Signer::derive(cluster.sealing().bytes()).fingerprint()
-        });
+        let own = Signer::derive(cluster.sealing().bytes());
+        wanted.signers.push(own.fingerprint());
         wanted.cluster_id = Some(cluster.record.cluster_id.clone());
+    }
+    if let Some(signer) = given(&request.signer) {
+        wanted.signers = vec![signer];
     }
     let (source, note) = (open(running, request)?, ProgressText::default());
     let verify = source::verify(&agent.config, &source, wanted, &note);
@@ -148,8 +159,14 @@ async fn verify(
     Ok(verified)
 }
 
+fn is_below(path: &Path, directory: &Path) -> bool {
+    let real = path.canonicalize().ok().zip(directory.canonicalize().ok());
+    real.is_some_and(|(path, directory)| path.starts_with(directory))
+}
+
 /// Warns of newer backups, and returns the note by which the restored cluster recognizes them.
 async fn warn_of_newer_data(
+    agent: &Agent,
     verified: &Verified,
     spec: &ValidSpec,
     running: Option<&Cluster>,
@@ -161,8 +178,9 @@ async fn warn_of_newer_data(
         source: &request.source,
         spec,
         running,
+        data_dir: &agent.config.data_dir,
         has_point: request.point.is_some() || !request.history.is_empty(),
-        is_trusted: running.is_some() || request.confirmed || !request.signer.is_empty(),
+        is_trusted: verified.signer_checked || request.confirmed,
     };
     progress
         .waiting(VERIFY, "comparing it with the other backups")

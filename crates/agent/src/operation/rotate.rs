@@ -114,7 +114,10 @@ pub(crate) async fn run(
         progress
             .warn(
                 "reseal",
-                &format!("backups are now signed by {signer}; record it for `--signer`"),
+                &format!(
+                    "backups are now signed by {signer}; record it for `--signer`. Earlier copies of \
+                     the key file do not open new backups: run `khactl backup key` again"
+                ),
             )
             .await;
     }

@@ -294,7 +294,7 @@ async fn back_up(
         drop(detail.send_replace(format!("{} of {} MiB", done >> 20, total >> 20)));
     };
     let take = async {
-        match &spec.backup {
+        match &member.cluster.state().backups_under(spec) {
             Some(backup) => Ok(full::store(
                 member,
                 backup,
@@ -352,7 +352,7 @@ async fn safety_backup(
         .inspect_err(|_: &AgentError| drop(std::fs::remove_file(&partial)))?;
     files::rename(&partial, &path).await.map_err(failed)?;
     warnings.push(format!(
-        "the spec has no backup targets, so the backup is {}, unencrypted",
+        "the cluster has no backup target, so the backup is {}, unencrypted",
         path.display()
     ));
     Ok(warnings)

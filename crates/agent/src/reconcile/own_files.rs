@@ -4,6 +4,7 @@ use khactl_host::files::{self, Attributes};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::backup::key_file::Keeper;
 use crate::error::{AgentError, host_error};
 use crate::net::LiveCertificate;
 use crate::state::agent::Agent;
@@ -33,8 +34,10 @@ pub(crate) async fn await_store_loss(agent: &Agent) {
 
 async fn keep_intact(agent: &Agent, member: &Member) {
     let (mut applied, mut last_error) = (member.cluster.raft.applied(), None);
+    let mut key_file = Keeper::default();
     while member.membership.removed().is_none() {
-        let error = check_and_repair(agent, &member.cluster).await.err();
+        let repaired = check_and_repair(agent, &member.cluster).await;
+        let error = repaired.and(key_file.keep(&member.cluster).await).err();
         if let Some(failure) = error.as_ref().filter(|_| error != last_error) {
             tracing::warn!(refused = %failure, "the agent's files were not checked");
         }

@@ -74,6 +74,7 @@ fn required(call: &str) -> Option<Level> {
         | "Admin/ListManifests"
         | "Admin/UpgradeFeatures"
         | "Backups/DeleteHistory"
+        | "Backups/Key"
         | "Backups/SetCredentials"
         | "Keys/Rotate"
         | "Keys/Resume"

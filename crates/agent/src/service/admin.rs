@@ -188,10 +188,20 @@ impl Admin for AdminService {
         request: Request<v1::ResetRequest>,
     ) -> Result<Response<v1::ResetResponse>, Status> {
         let actor = self.actor(&request);
-        let v1::ResetRequest { force, logs } = request.into_inner();
+        let v1::ResetRequest {
+            force,
+            logs,
+            backups,
+        } = request.into_inner();
         reset::check(&self.agent, force).await?;
-        tracing::info!(actor, force, logs, "a reset of this host was requested");
-        let kept = reset::begin(&self.agent, logs).await?;
+        tracing::info!(
+            actor,
+            force,
+            logs,
+            backups,
+            "a reset of this host was requested"
+        );
+        let kept = reset::begin(&self.agent, reset::Extras { logs, backups }).await?;
         Ok(Response::new(v1::ResetResponse { kept }))
     }
 

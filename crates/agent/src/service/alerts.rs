@@ -70,9 +70,9 @@ pub(crate) async fn run(member: Arc<Member>) {
                 .send_replace(ClusterStatus::default());
         } else {
             receivers.configure(&spec.alerts);
+            let has_backups = member.cluster.state().backups_under(&spec).is_some();
             // Gathered first, so that the status has the result of every check that counts as done.
-            let examined =
-                examined::gather(&member, spec.backup.is_some(), boot_ms - roles_since_ms);
+            let examined = examined::gather(&member, has_backups, boot_ms - roles_since_ms);
             let (status, nodes) = status(&member, leading, !receivers.ids().is_empty()).await;
             // A deposed leader has discarded its observations.
             if leading && !member.cluster.raft_view().leading {

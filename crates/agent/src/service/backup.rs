@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::access;
 use super::admin::{AdminService, ProgressStream};
-use crate::backup::{create, drill, histories};
+use crate::backup::{create, drill, histories, key_file};
 use crate::net;
 use crate::operation::{backup, restore};
 
@@ -112,6 +112,16 @@ impl Backups for AdminService {
         let lines = backup::delete_history(&member.cluster, request.get_ref()).await?;
         tracing::info!(actor, ?lines, "a foreign backup history was deleted");
         Ok(Response::new(v1::DeleteHistoryResponse { lines }))
+    }
+
+    async fn key(
+        &self,
+        request: Request<v1::BackupKeyRequest>,
+    ) -> Result<Response<v1::BackupKeyResponse>, Status> {
+        let (actor, member) = (self.actor(&request), self.member("read the backups' key")?);
+        let key_file = key_file::text(&member.cluster).await?.to_string();
+        tracing::info!(actor, "the key file of the backups was requested");
+        Ok(Response::new(v1::BackupKeyResponse { key_file }))
     }
 
     async fn set_credentials(

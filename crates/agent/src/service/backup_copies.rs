@@ -2,7 +2,7 @@
 
 use khactl_backup::{Directory, Target};
 use khactl_errors::codes;
-use khactl_model::spec::TargetSpec;
+use khactl_model::spec::{BUILT_IN, TargetSpec};
 use khactl_proto::v1::{self, backup_copies_server::BackupCopies};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::backup::backup_error;
-use crate::backup::targets::open_directory;
+use crate::backup::targets::{built_in_directory, open_directory};
 use crate::error::AgentError;
 use crate::state::cluster::Cluster;
 
@@ -48,6 +48,10 @@ impl BackupCopiesService {
         {
             Some(TargetSpec::Directory(target)) if target.all_hosts => {
                 Ok(open_directory(&self.cluster, &target.directory, None))
+            }
+            None if name == BUILT_IN && self.cluster.state().has_built_in_backup() => {
+                let directory = built_in_directory(&self.cluster);
+                Ok(open_directory(&self.cluster, &directory, None))
             }
             _ => {
                 let cause = format!("this host's spec has no target {name:?} on all hosts");

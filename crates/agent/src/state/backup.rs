@@ -27,6 +27,17 @@ pub enum Activity {
     Newer,
     /// Following etcd's changes.
     Ship,
+    /// Keeping this host's built-in backup within its bound.
+    Bound,
+    /// Checking how much history that bound leaves.
+    Range,
+}
+
+impl Activity {
+    /// Whether other hosts than the backup host do it too.
+    pub fn is_on_every_host(self) -> bool {
+        matches!(self, Self::Upload | Self::Bound | Self::Range)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -124,7 +135,7 @@ impl BackupView {
             inner.problems.remove(&key);
             return;
         };
-        if !inner.problems.contains_key(&key) {
+        if !inner.problems.contains_key(&key) && !is_of_absent_host(&problem) {
             tracing::warn!(code = problem.code, "{}", problem.text);
         }
         inner.problems.insert(key, problem);
@@ -163,8 +174,15 @@ impl BackupView {
         let inner = self.inner();
         let all = inner.problems.iter().rev();
         let unique: BTreeMap<_, _> = all
+            .filter(|(_, found)| !is_of_absent_host(found))
             .map(|((target, _), found)| ((target, &found.code), found))
             .collect();
         unique.into_values().cloned().collect()
     }
+}
+
+/// Whether a copy of the built-in backup fails only because its host does not answer. The status
+/// names that host already, and the copy catches up when it returns.
+fn is_of_absent_host(problem: &Problem) -> bool {
+    problem.code == codes::TARGET_UNRESPONSIVE
 }

@@ -117,11 +117,11 @@ pub(crate) fn with_coverage(member: &Member) -> (ClusterStatus, Coverage) {
             ..BackupStatus::default()
         };
         let spec = state.readable_spec();
-        let spec = spec.as_ref().and_then(|spec| spec.backup.as_ref());
+        let spec = spec.and_then(|spec| state.backups_under(&spec));
         khactl_plan::maintenance::backup::describe(
             &mut status,
             backup,
-            spec,
+            spec.as_ref(),
             &state,
             time::wall_ms(),
         );

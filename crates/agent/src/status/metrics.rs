@@ -5,7 +5,7 @@ use khactl_model::command::OperationKind;
 use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
 use khactl_model::facts::{ComponentState, HostReport};
 use khactl_model::metrics::{self as m, Metric};
-use khactl_model::spec::ValidSpec;
+use khactl_model::spec::{BackupSpec, ValidSpec};
 use khactl_model::state::{ClusterState, DrillResult, OperationState};
 use khactl_model::status::ClusterStatus;
 use khactl_model::status::states;
@@ -382,8 +382,9 @@ fn backups(
     state: &ClusterState,
     shipped_until_ms: Option<i64>,
 ) {
-    let continuous = spec.backup.as_ref().is_some_and(|backup| backup.continuous);
-    out.set(m::BACKUP_ENABLED, spec.backup.is_some());
+    let backup = state.backups_under(spec);
+    let continuous = backup.as_ref().is_some_and(BackupSpec::is_continuous);
+    out.set(m::BACKUP_ENABLED, backup.is_some());
     out.set(m::BACKUP_CONTINUOUS, continuous);
     let (full, drill) = (
         state.backups.last_full.as_ref(),
@@ -393,7 +394,7 @@ fn backups(
         (m::BACKUP_LAST, full.map(|full| full.created_at_ms)),
         (
             m::BACKUP_DUE,
-            spec.backup
+            backup
                 .as_ref()
                 .and_then(|backup| khactl_plan::maintenance::backup::full_due_ms(backup, state)),
         ),

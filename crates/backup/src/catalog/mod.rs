@@ -1,5 +1,6 @@
 //! What a target holds for one cluster, from object names alone.
 
+mod bound;
 mod choose;
 mod coverage;
 mod history;
@@ -15,6 +16,7 @@ use crate::names::{FULL_DIRECTORY, LINEAGE_DIRECTORY, SEGMENT_DIRECTORY};
 use crate::{Ancestry, Branch, Entry, FullName, Record, Result, SegmentName, Target};
 use series::Series;
 
+pub use bound::{Sizes, Trim, Usage};
 pub use choose::{Chain, Point};
 pub use coverage::{Gap, Range};
 pub use history::History;
@@ -55,6 +57,19 @@ impl Catalog {
             fulls,
             ..Self::default()
         })
+    }
+
+    /// Lists the sizes of a cluster's full backups and segments.
+    pub async fn read_sizes(target: &dyn Target, cluster_id: &str) -> Result<Sizes> {
+        let mut sizes = Sizes::new();
+        for kind in [FULL_DIRECTORY, SEGMENT_DIRECTORY] {
+            let directory = format!("{cluster_id}/{kind}");
+            let mut visit = |name: &str, size| {
+                sizes.insert(format!("{directory}/{name}"), size);
+            };
+            target.list(&directory, "", &mut visit).await?;
+        }
+        Ok(sizes)
     }
 
     /// Adds the lineage. A record is uploaded before its timeline's objects, so it is listed after them.

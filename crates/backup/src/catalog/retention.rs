@@ -13,8 +13,8 @@ use super::Catalog;
 use super::series::Series;
 use crate::{Ancestry, FullKind, FullName, SegmentName};
 
-const HOUR_MS: i64 = 3_600_000;
-const DAY_MS: i64 = 24 * HOUR_MS;
+pub(super) const HOUR_MS: i64 = 3_600_000;
+pub(super) const DAY_MS: i64 = 24 * HOUR_MS;
 /// Each counted backup keeps this many milestones per [`Retention::count`]. The default covers an upgrade and a rotation of all keys.
 const MILESTONES_PER_COUNT: usize = 3;
 

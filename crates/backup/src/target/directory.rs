@@ -20,7 +20,7 @@ use crate::names::{FULL_DIRECTORY, SEGMENT_DIRECTORY, is_cluster_id};
 use crate::{Catalog, Error, Result, SEGMENT_BYTES_MAX};
 use threads::{Progress, Threads};
 
-pub use safeguards::{Reserve, Safeguards};
+pub use safeguards::{Reserve, Safeguards, Space};
 
 /// Holds a cluster's unfinished copies, so that finding stale ones does not scan the segments.
 const TEMPORARY_DIRECTORY: &str = ".tmp";

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use crate::names::{FULL_DIRECTORY, split_directory};
 use crate::{Error, Result, is_object_path};
 
-pub use directory::{Directory, Reserve, Safeguards};
+pub use directory::{Directory, Reserve, Safeguards, Space};
 pub use s3::{S3, S3Credentials, S3Options};
 pub use supervised::Supervised;
 

@@ -1,6 +1,8 @@
 //! Parsing of keys, credentials and S3 options. No error or debug output shows a secret.
 
-use khactl_backup::{Keys, Recipients, S3, S3Credentials, S3Options};
+use std::path::Path;
+
+use khactl_backup::{Keys, Recipients, S3, S3Credentials, S3Options, Signer, key_file, require_signer};
 
 use crate::support::{Operator, code, message, signer};
 
@@ -67,4 +69,35 @@ fn s3_options_are_validated() {
     check(|o| o.region = Some("eu west".into()), "region");
     check(|o| o.virtual_hosted = true, "DNS name");
     check(|o| o.ca_pem = Some("text".into()), "PEM");
+}
+
+#[test]
+fn a_key_file_only_gains_keys_and_is_found_beside_the_built_in_backup() {
+    let (first, second) = ([1; 32], [2; 32]);
+    let old = key_file::extended("", "c1", &[first]);
+    let saved = format!("{}AGE-SECRET-KEY-1DAMAGED\n", *old).replace('\n', "\r\n");
+    let text = key_file::extended(&saved, "c1", &[second]);
+    assert_eq!(text, key_file::extended(&text, "c1", &[first, second]));
+
+    let disk = tempfile::tempdir().unwrap();
+    let (file, source) = (
+        key_file::path(disk.path(), "c1"),
+        disk.path().join("built-in-backup/c1"),
+    );
+    for directory in [file.parent().unwrap(), &source] {
+        std::fs::create_dir_all(directory).unwrap();
+    }
+    std::fs::write(file, &text).unwrap();
+    let signers = [first, second].map(|key| Signer::derive(&key).fingerprint());
+    let elsewhere = Path::new("/nowhere");
+    assert!(key_file::find(None, disk.path()).signers().is_empty());
+    for keys in [
+        key_file::find(None, &source),
+        key_file::find(Some(disk.path()), elsewhere),
+    ] {
+        assert_eq!(format!("{keys:?}"), "Keys(2 redacted)");
+        require_signer("it", &signers[1], keys.signers()).unwrap();
+        let forged = require_signer("it", &signer().fingerprint(), keys.signers());
+        assert!(message(forged).contains(&signers[0]));
+    }
 }

@@ -1,6 +1,7 @@
 //! The crate through its public interface.
 
 mod archive;
+mod bound;
 mod catalog;
 mod checksums;
 mod directory;

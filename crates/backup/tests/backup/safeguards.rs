@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use khactl_backup::{Catalog, Directory, Reserve, Safeguards, Target};
+use khactl_backup::{Catalog, Directory, Reserve, Safeguards, Space, Target, Usage};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -19,14 +19,26 @@ fn path() -> String {
     full(0, 1, 1).path(CLUSTER)
 }
 
+fn reserve(host: &Path, quota_bytes: u64) -> Reserve {
+    Reserve {
+        etcd_directory: host.join("etcd"),
+        quota_bytes,
+        kubelet_files: vec![host.join("absent.yaml"), host.join("kubelet.yaml")],
+    }
+}
+
+fn disk(bytes: u64, files: u64) -> Space {
+    Space {
+        total: Usage { bytes, files },
+        ..Space::default()
+    }
+}
+
 /// The target `mnt/prod` of a host whose root directory is `host`.
 fn target(host: &Path, established: Option<bool>) -> Directory {
     Directory::new(host.join("mnt/prod")).with_safeguards(Safeguards {
         cluster_id: CLUSTER.to_owned(),
-        reserve: Reserve {
-            etcd_directory: host.join("etcd"),
-            quota_bytes: 0,
-        },
+        reserve: reserve(host, 0),
         established: established.map(|known| Arc::new(known.into())),
         fstab: host.join("fstab"),
     })
@@ -127,25 +139,36 @@ fn the_reserve_follows_the_quota_up_to_a_quarter_of_the_disk() {
         (8 * GIB, 20 * GIB, 5 * GIB),
         (2 * GIB, GIB, 512 * MIB),
     ] {
-        let reserve = Reserve {
-            etcd_directory: "/".into(),
-            quota_bytes,
-        };
-        assert_eq!(reserve.bytes(total), expected);
+        let reserve = reserve(Path::new("/nowhere"), quota_bytes);
+        assert_eq!(reserve.of(disk(total, 0)).bytes, expected);
     }
 }
 
 #[test]
 fn the_reserve_always_has_room_for_the_next_backup() {
-    let etcd = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(etcd.path().join("member/snap")).unwrap();
-    let database = std::fs::File::create(etcd.path().join("member/snap/db")).unwrap();
+    let host = tempfile::tempdir().unwrap();
+    fs::create_dir_all(host.path().join("etcd/member/snap")).unwrap();
+    let database = fs::File::create(host.path().join("etcd/member/snap/db")).unwrap();
     database.set_len(5 * GIB).unwrap();
-    let reserve = Reserve {
-        etcd_directory: etcd.path().into(),
-        quota_bytes: 8 * GIB,
-    };
-    assert_eq!(reserve.bytes(20 * GIB), 5 * GIB + 512 * MIB);
+    let kept = reserve(host.path(), 8 * GIB).of(disk(20 * GIB, 0));
+    assert_eq!(kept.bytes, 5 * GIB + 512 * MIB);
+}
+
+#[tokio::test]
+async fn the_reserve_is_clear_of_the_kubelets_thresholds_for_bytes_and_inodes() {
+    let host = tempfile::tempdir().unwrap();
+    let kept = || reserve(host.path(), 2 * GIB).of(disk(100 * GIB, 1_000_000));
+    assert_eq!(kept().files, 10_000);
+    let configure = |text: &str| fs::write(host.path().join("kubelet.yaml"), text).unwrap();
+    configure("kind: KubeletConfiguration");
+    let (bytes, files) = (15 * GIB + 512 * MIB, 60_000);
+    assert_eq!(kept(), Usage { bytes, files });
+
+    configure(
+        "evictionHard: {nodefs.available: 0%, imagefs.available: 0%, nodefs.inodesFree: 1T}",
+    );
+    let stored = put(&target(host.path(), None), &path(), b"").await;
+    assert!(message(stored).contains("free inodes"));
 }
 
 #[tokio::test]

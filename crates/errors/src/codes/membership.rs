@@ -165,8 +165,8 @@ sections! {
              committed.",
             "Let it finish. After a removal, run `khactl reset` on the host and rejoin.";
         RESET_HOST_NEEDED = "KHA2090",
-            "A working cluster depends on the host that you are resetting, or the host has the only intact etcd data. The message \
-             says which.",
+            "A working cluster depends on the host that you are resetting, or the host is the only member or has the only intact \
+             etcd data. The message says which.",
             "Run `khactl leave` first, or reset with `--force` and then run `khactl remove cp2` on another host. If it has the only \
              intact data, [recover](recovering/troubleshooting.md#a-lost-quorum) on it instead.";
         RESET_MEMBERSHIP_UNKNOWN = "KHA2091",

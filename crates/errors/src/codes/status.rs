@@ -202,8 +202,8 @@ sections! {
             "A backup cannot be taken from etcd.",
             "Follow the message, and check etcd in `khactl status`.";
         NO_SCHEDULED_BACKUPS = "KHA3255",
-            "Advisory: the cluster has no scheduled backups.",
-            "Add `spec.backup`.";
+            "Advisory: the backups would not survive the loss of all control-plane hosts' disks, or there are none.",
+            "Add a bucket or a network share to `spec.backup.targets`.";
         LAST_DRILL_SKIPPED = "KHA3256",
             "Advisory: the last drill was skipped.",
             "Free memory or disk space, then run `khactl backup drill`.";
@@ -238,6 +238,9 @@ sections! {
             "Advisory: backups lack a file that a component needs, because it is unreadable, larger than 16 MiB, or a kubeconfig's \
              credential plug-in.",
             "Make the file readable or move it to `spec.files`. Otherwise keep a copy for a restore on a clean host.";
+        BUILT_IN_BACKUP_SHORT = "KHA3266",
+            "A host's built-in backup has reached its size limit, and covers less than a day.",
+            "Free or add disk space. If the cluster writes more than 4 GiB a day, add a target to `spec.backup`, and set `builtIn: false`.";
         REHEARSAL_COPY = "KHA3280",
             "Advisory: the cluster is a rehearsal copy.",
             "When the rehearsal is over, run `khactl reset` on its host.";

@@ -12,7 +12,7 @@ use crate::{timespan, timestamp};
 /// `khactl backup …`
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Take a full backup now, into the targets of the spec or into a file
+    /// Take a full backup now, into the built-in backup and the targets, or into a file
     Create(BackupCreateArgs),
     /// Show the full backups, the restorable time ranges and any gaps
     List(BackupListArgs),
@@ -35,6 +35,12 @@ pub enum BackupCommand {
     /// Manage the credentials of S3 targets
     #[command(subcommand)]
     Credentials(CredentialsCommand),
+    /// Print the cluster's own key file, which opens all of its backups, for keeping off site
+    Key {
+        /// Write it to this new file, which only you can read
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
     /// Generate an age key for encrypting backups, and print its recipient
     Keygen {
         /// The identity file to create; keep it outside the cluster
@@ -60,7 +66,7 @@ pub struct BackupCreateArgs {
 /// `khactl backup list`
 #[derive(Debug, Args)]
 pub struct BackupListArgs {
-    /// A directory or s3://BUCKET/PREFIX, read without an agent [default: the targets of the spec]
+    /// A directory or s3://BUCKET/PREFIX, read without an agent [default: the cluster's targets]
     pub source: Option<String>,
     /// Only the backups of the cluster with this ID
     #[arg(long, value_name = "ID", requires = "source")]
@@ -75,10 +81,10 @@ pub struct BackupListArgs {
 pub struct BackupReadArgs {
     /// An archive, a directory or s3://BUCKET/PREFIX
     pub source: String,
-    /// The age identity file that decrypts the backup
+    /// The age identity file that decrypts the backup [default: the key files that khad keeps]
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// Refuse a backup with another signer; `khactl status` shows a cluster's fingerprint
+    /// Refuse a backup with another signer; `khactl status` shows a cluster's fingerprint [default: those that the key file names]
     #[arg(long, value_name = "FINGERPRINT", value_parser = NonEmptyStringValueParser::new())]
     pub signer: Option<String>,
     /// The cluster's ID, if the source holds the backups of several clusters

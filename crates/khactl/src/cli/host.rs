@@ -148,12 +148,15 @@ pub struct ResetArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Proceed even if this host is a member or a node of a working cluster
+    /// Proceed even if this host is a member, even the last one, or a node of a working cluster
     #[arg(long)]
     pub force: bool,
     /// Also delete the components' logs
     #[arg(long)]
     pub logs: bool,
+    /// Also delete the built-in backups and their key files, which hold the cluster's data and keys
+    #[arg(long)]
+    pub delete_backups: bool,
     /// How long to wait for the reset
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = timespan::parse)]
     pub timeout: Duration,

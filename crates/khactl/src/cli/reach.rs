@@ -58,7 +58,7 @@ impl Command {
             | Self::SupportBundle(_)
             | Self::Automation { command: None }
             | Self::Etcd(EtcdCommand::Status | EtcdCommand::Alarms { disarm: false })
-            | Self::Backup(BackupCommand::List(_))
+            | Self::Backup(BackupCommand::List(_) | BackupCommand::Key { .. })
             | Self::Operation(OperationCommand::List | OperationCommand::Show { .. })
             | Self::Token(TokenCommand::List)
             | Self::Trash(TrashCommand::List(_))

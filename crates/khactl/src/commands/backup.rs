@@ -4,6 +4,7 @@ mod create;
 mod credentials;
 mod history;
 mod inspect;
+mod key;
 mod keygen;
 mod list;
 mod restore;
@@ -35,6 +36,7 @@ pub(super) async fn run(
         BackupCommand::Drill(args) => drill(agent, args, output).await,
         BackupCommand::DeleteHistory { id, yes } => history::delete(agent, id, *yes, output).await,
         BackupCommand::Credentials(command) => credentials::run(agent, command, output).await,
+        BackupCommand::Key { out } => key::run(agent, out.as_deref(), output).await,
         BackupCommand::Keygen { out } => keygen::run(out, output),
     }
 }

@@ -15,7 +15,7 @@ use crate::refusal::failure;
 const CONTEXT: &str = "raise the cluster's feature level";
 
 /// What khactl starts to do by itself at each level, and how to turn it off.
-const AUTOMATIC_ACTIONS: [(u32, &str); 2] = [
+const AUTOMATIC_ACTIONS: [(u32, &str); 3] = [
     (
         1,
         "From feature level 1, khactl repairs damaged hosts and defragments etcd. To turn this off, set \
@@ -29,6 +29,12 @@ const AUTOMATIC_ACTIONS: [(u32, &str); 2] = [
          network is down. To only report such nodes, set `spec.failover.lostNodes: report`. A node that boots \
          asks the leader whether it is fenced before it starts its kubelet. A node rebuilds containerd's damaged \
          state, which restarts its Pods and deletes its images. To only report the damage, set `spec.repair.automatic: false`.",
+    ),
+    (
+        7,
+        "From feature level 7, every control-plane host keeps a backup of up to 4 GiB in its data \
+         directory. To turn this off, set `spec.backup.builtIn: false` with `khactl config edit` \
+         after the level is raised.",
     ),
 ];
 

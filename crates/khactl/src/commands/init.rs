@@ -53,14 +53,9 @@ When the hosts have joined, test the cluster, and then a failover on your networ
   khactl check
   khactl check --failover
 
-Backups are off. To turn them on:
-  khactl backup keygen --out backup.key    # store this file outside the cluster
-  khactl config edit
-Add these lines under `spec`, with the recipient that keygen prints:
-  backup:
-    recipients: [age1...]
-    targets:
-      hosts: {directory: /var/backups/khactl, allHosts: true}";
+Every control-plane host keeps a continuous backup of the last week:
+  khactl backup list
+To survive the loss of all their disks, add a target elsewhere; see docs/operating/backup.md.";
 
 pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Result<(), Failure> {
     let outcome = Box::pin(create(agent, args, output)).await;

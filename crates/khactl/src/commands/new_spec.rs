@@ -433,12 +433,13 @@ spec:
     kubeProxy: {{}}
 {metrics_server}  # Encrypt Secrets in etcd, keep an audit log, turn profiling off, give the controllers serving
   # certificates, and sign service account tokens with RSA.
-{RECOMMENDED_SECURITY}  # Backups need a key and a target. Run `khactl backup keygen --out backup.key`, store that file
-  # outside the cluster, and enter the recipient that the command prints.
+{RECOMMENDED_SECURITY}  # Every control-plane host keeps a backup. For one that survives the loss of all their disks, run
+  # `khactl backup keygen --out backup.key`, store that file outside the cluster, and enter the
+  # recipient that the command prints.
   # backup:
   #   recipients: [age1...]
   #   targets:
-  #     hosts: {{directory: /var/backups/khactl, allHosts: true}}
+  #     offsite: {{url: s3://backups/prod}}
 "
     )
 }

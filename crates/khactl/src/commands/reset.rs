@@ -50,9 +50,14 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
             .await
             .map(|text| format!("WARNING: {text}.\n"))
             .unwrap_or_default();
+        let backups = if args.delete_backups {
+            "It also deletes the built-in backups and their keys"
+        } else {
+            "Unless the cluster has removed this host, the built-in backup stays, so this disk still \
+             holds the cluster's data and keys"
+        };
         let what = format!(
-            "{warning}This removes khactl's processes, containers, keys, etcd and Raft data{logs} from this host. Backups stay, and a \
-             safety backup from an upgrade holds the cluster's keys unencrypted"
+            "{warning}This removes khactl's processes, containers, keys, etcd and Raft data{logs} from this host. {backups}"
         );
         confirm_final(agent, CONTEXT, &what, "reset").await?;
     }
@@ -62,6 +67,7 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
                 let request = ResetRequest {
                     force: args.force,
                     logs: args.logs,
+                    backups: args.delete_backups,
                 };
                 let answer = client
                     .reset(request)
@@ -73,7 +79,9 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
                 })
             }
             Err(failure) if failure.code == codes::AGENT_NOT_RUNNING => {
-                offline("khad", arguments(socket, args)).await
+                let mut all = arguments(socket, args);
+                all.extend(args.delete_backups.then(|| "--delete-backups".into()));
+                offline("khad", all).await
             }
             Err(failure) => Err(failure),
         }
@@ -118,6 +126,7 @@ async fn reset_node(
             let request = ResetRequest {
                 force: args.force,
                 logs: args.logs,
+                backups: false,
             };
             let answer = client
                 .reset(request)
@@ -235,6 +244,7 @@ mod tests {
             yes: true,
             force: true,
             logs: false,
+            delete_backups: false,
             timeout: Duration::ZERO,
         };
         let to_khad = |socket: &str| arguments(Path::new(socket), &args);

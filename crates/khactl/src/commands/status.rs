@@ -1,6 +1,6 @@
 //! `khactl status`.
 
-mod backup;
+pub(super) mod backup;
 mod page;
 
 use std::io::Write as _;

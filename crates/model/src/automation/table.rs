@@ -141,7 +141,7 @@ actions! {
     EmptyTrash "empty-trash" Destroy Permit Stops None, Limit::Every(10), Some(event::AUTOMATION),
         "Deletes local volumes from a node's trash after seven days, or the oldest ones before \
          the kubelet would evict Pods.";
-    Prune "prune" Destroy NoPermit Continues None, Limit::Own("the retention settings"), None,
+    Prune "prune" Destroy NoPermit Continues None, Limit::Own("the retention settings, and the bound of the built-in backup"), None,
         "Deletes expired backups and unused bundles.";
     TakeOverVip "take-over-vip" Safety NoPermit Continues None, Limit::Own("the backoff of the lease"), Some(event::VIP_ACQUIRED),
         "Acquires the VIP when its lease has expired, and resets the former holder's clients.";

@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::ClusterSpec;
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::problem::Code;
 use super::scalars;
 use super::schedule::{self, Schedule};
 use super::tree::Node;
 
+/// The name of the built-in target. No target of the spec can have it, because it is no DNS label.
+pub const BUILT_IN: &str = "builtIn";
 const TARGETS_MAX: usize = 8;
 const RECIPIENTS_MAX: usize = 16;
 const DEFAULT_SCHEDULE: &str = "0 */6 * * *";
@@ -26,14 +29,19 @@ const S3_FIELDS: [&str; 6] = [
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(extend("required" = ["recipients", "targets"])))]
 pub struct BackupSpec {
-    /// The age public keys that backups are encrypted to. Keep at least one private key outside the cluster.
+    /// Whether every control-plane host keeps a continuous backup of the last week in its data
+    /// directory, beside the targets.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
+    pub built_in: bool,
+    /// The age public keys that backups are encrypted to; required with `targets`. Keep at least
+    /// one private key outside the cluster.
     pub recipients: Vec<String>,
     /// When to take a full backup: a cron expression in UTC, with an optional leading field for seconds.
     #[cfg_attr(feature = "schema", schemars(with = "String", example = &"@daily", extend("default" = DEFAULT_SCHEDULE)))]
     pub schedule: Schedule,
-    /// Whether to ship changes every few seconds between full backups.
+    /// Whether to ship changes to the targets every few seconds between full backups.
     #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
     pub continuous: bool,
     /// When to restore the newest backup into a throw-away control plane, as a cron expression. If unset, never.
@@ -46,6 +54,34 @@ pub struct BackupSpec {
     /// the optional `endpoint`, `region`, `virtualHosted`, `ca` and `instanceCredentials`.
     #[cfg_attr(feature = "schema", schemars(with = "BTreeMap<String, TargetFields>"))]
     pub targets: BTreeMap<String, TargetSpec>,
+}
+
+impl Default for BackupSpec {
+    fn default() -> Self {
+        Self {
+            built_in: true,
+            recipients: Vec::new(),
+            schedule: Schedule::parse(DEFAULT_SCHEDULE).expect("the default is valid"),
+            continuous: true,
+            drill_schedule: None,
+            retention: RetentionSpec::default(),
+            targets: BTreeMap::new(),
+        }
+    }
+}
+
+impl BackupSpec {
+    /// Whether etcd's changes are shipped anywhere.
+    pub fn is_continuous(&self) -> bool {
+        self.built_in || (self.continuous && !self.targets.is_empty())
+    }
+}
+
+impl ClusterSpec {
+    /// Whether the spec leaves the built-in backup on.
+    pub fn has_built_in_backup(&self) -> bool {
+        self.backup.as_ref().is_none_or(|backup| backup.built_in)
+    }
 }
 
 /// `spec.backup.retention`
@@ -160,6 +196,7 @@ impl TargetSpec {
 
 pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<BackupSpec> {
     let known = [
+        "builtIn",
         "recipients",
         "schedule",
         "continuous",
@@ -171,10 +208,11 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<BackupSpec> {
     if !spec.has("backup") {
         return None;
     }
-    let default_schedule = Schedule::parse(DEFAULT_SCHEDULE).expect("the default is valid");
+    let default = BackupSpec::default();
     let read = BackupSpec {
+        built_in: r.value(&backup, "builtIn", default.built_in, scalars::flag),
         recipients: r.list(&backup, "recipients", recipient).unwrap_or_default(),
-        schedule: r.value(&backup, "schedule", default_schedule, schedule),
+        schedule: r.value(&backup, "schedule", default.schedule, schedule),
         continuous: r.value(&backup, "continuous", true, scalars::flag),
         drill_schedule: r.optional(&backup, "drillSchedule", schedule),
         retention: retention(r, &backup),
@@ -195,7 +233,9 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<BackupSpec> {
         ),
     ] {
         let path = backup.path(name);
-        if count == 0 && !r.is_broken(&path) {
+        // Each of the two needs the other. Only the built-in target needs no recipient.
+        let is_needed = !(read.recipients.is_empty() && read.targets.is_empty());
+        if count == 0 && is_needed && !r.is_broken(&path) {
             r.missing(&path, example);
         } else if count > most {
             let message = format!("there are {count} {name}");
@@ -385,6 +425,16 @@ mod tests {
         assert_eq!(ClusterSpec::parse(&read.to_yaml()).unwrap(), read);
         let backup = read.backup.as_ref().unwrap();
         assert!(backup.continuous && backup.retention.count == 8 && backup.targets.len() == 2);
+    }
+
+    #[test]
+    fn the_built_in_backup_needs_no_setting_and_only_its_refusal_is_stored() {
+        for (text, built_in) in [("drillSchedule: '@daily'", true), ("builtIn: false", false)] {
+            let read = ClusterSpec::parse(&spec(text)).unwrap();
+            assert_eq!(read.has_built_in_backup(), built_in);
+            assert_eq!(read.to_yaml().contains("builtIn"), !built_in);
+            assert_eq!(ClusterSpec::parse(&read.to_yaml()).unwrap(), read);
+        }
     }
 
     #[test]

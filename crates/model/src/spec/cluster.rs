@@ -35,7 +35,7 @@ pub struct ClusterSpec {
     pub control_plane: ControlPlaneSpec,
     /// The cluster's own networks.
     pub network: NetworkSpec,
-    /// `None`: no scheduled backups.
+    /// `None`: only the built-in backup.
     pub backup: Option<super::BackupSpec>,
     /// Automatic repair.
     pub repair: super::RepairSpec,

@@ -81,7 +81,7 @@ pub use addons::{
 };
 pub use address_prefix::{AddressPrefix, KnownNetworks, NotAnAddressPrefix};
 pub use authentication::{AuthenticationSpec, OidcIssuer};
-pub use backup::{BackupSpec, DirectorySpec, RetentionSpec, S3Spec, TargetSpec};
+pub use backup::{BUILT_IN, BackupSpec, DirectorySpec, RetentionSpec, S3Spec, TargetSpec};
 pub use cidrs::Cidrs;
 pub use cluster::{
     API_PORT, API_VERSION, ApiServerSpec, BalanceMethod, BalancerSpec, ClusterSpec, ComponentSpec,

@@ -9,7 +9,8 @@ use super::{
     ClusterState, EtcdMember, EtcdStage, Operation, OperationState, Refused, SealedSecret,
 };
 use crate::command::{AddToken, OperationKind, RestoreStep};
-use crate::spec::TargetSpec;
+use crate::rehearsal::is_rehearsal;
+use crate::spec::{BackupSpec, ClusterSpec, TargetSpec};
 
 /// The parameter of a restore that names the [`EtcdMember::generation`] of its data.
 pub const GENERATION: &str = "generation";
@@ -19,6 +20,8 @@ pub const STOP: &str = "stop";
 pub const READ_KEYS: &str = "read-keys";
 /// What becomes [`READ_KEYS`] when the running restore commits.
 pub const PENDING_READ_KEYS: &str = "read-keys-pending";
+/// The feature level from which a cluster has the built-in backup.
+const BUILT_IN_LEVEL: u32 = 7;
 const SECRETS_MAX: usize = 64;
 
 /// The replicated part of backup and restore.
@@ -119,6 +122,24 @@ impl TargetSpec {
 }
 
 impl ClusterState {
+    /// The backups that the cluster takes under `spec`; `None` if it takes none. The built-in
+    /// backup is computed here and never stored, so that no older spec file can remove it.
+    pub fn backups_under(&self, spec: &ClusterSpec) -> Option<BackupSpec> {
+        let mut backups = spec.backup.clone().unwrap_or_default();
+        backups.built_in &= self.can_have_built_in_backup();
+        (backups.built_in || !backups.targets.is_empty()).then_some(backups)
+    }
+
+    /// Whether the control-plane hosts keep the built-in backup.
+    pub fn has_built_in_backup(&self) -> bool {
+        let spec = self.specs.last().and_then(|spec| spec.yaml.parsed());
+        self.can_have_built_in_backup() && spec.is_some_and(|spec| spec.has_built_in_backup())
+    }
+
+    fn can_have_built_in_backup(&self) -> bool {
+        self.feature_level >= BUILT_IN_LEVEL && self.runs_etcd() && !is_rehearsal(self)
+    }
+
     /// The running restore, until it commits.
     pub fn uncommitted_restore(&self) -> Option<(u64, &Operation)> {
         self.running(OperationKind::Restore)

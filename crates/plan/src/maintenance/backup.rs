@@ -2,12 +2,13 @@
 //! milliseconds since the Unix epoch.
 
 pub mod restore;
+pub mod segments;
 
 use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentState, Facts, HostReport};
 use khactl_model::rehearsal;
-use khactl_model::spec::{BackupSpec, Schedule};
+use khactl_model::spec::{BUILT_IN, BackupSpec, Schedule, TargetSpec};
 use khactl_model::state::{ClusterState, DrillResult, Host, Role};
 use khactl_model::status::{BackupStatus, ClusterStatus, Problem};
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use crate::version::numbers;
 
 /// How long a full backup may take to reach a target before it is overdue.
 const GRACE_MS: i64 = 15 * 60_000;
+const HOUR_MS: i64 = 3_600_000;
 /// More revisions than a cluster can have served beyond the highest that is known.
 const MIN_BUMP: i64 = 1_000_000_000;
 
@@ -62,6 +64,17 @@ pub fn full_is_due(spec: &BackupSpec, state: &ClusterState, inputs: &str, now_ms
     state.backups.last_full.as_ref().is_none_or(|last| {
         last.inputs != inputs || is_due(&spec.schedule, last.created_at_ms, now_ms)
     })
+}
+
+/// Whether the built-in backup needs a full backup of its own, because the spec's schedule has given
+/// it none for longer than the default schedule would.
+pub fn built_in_is_due(last_ms: i64, now_ms: i64) -> bool {
+    now_ms - last_ms > 6 * HOUR_MS + GRACE_MS
+}
+
+/// Whether it is a problem that the bound of the built-in backup leaves only so much history.
+pub fn is_short_history(history_ms: i64) -> bool {
+    history_ms < 24 * HOUR_MS
 }
 
 /// Whether a restore on a clean host is so recent that an original which still runs may have stored no full backup since.
@@ -127,6 +140,17 @@ pub fn describe(
     if let Some(spec) = spec {
         let due_ms = full_due_ms(spec, state);
         backup.next_full_at_ms = due_ms;
+        backup.targets = targets(spec, backup.host.as_deref());
+        let is_on_hosts = |target: &TargetSpec| matches!(target, TargetSpec::Directory(directory) if directory.all_hosts);
+        if spec.targets.values().all(is_on_hosts) {
+            let text = "the backups are only on the control-plane hosts, and would be lost with their disks";
+            status.advisories.push(note(
+                codes::NO_SCHEDULED_BACKUPS,
+                "",
+                text.to_owned(),
+                "add a bucket or a network share to `spec.backup.targets`; see docs/operating/backup.md",
+            ));
+        }
         if let Some(due_ms) = due_ms.filter(|due_ms| now_ms > due_ms + GRACE_MS) {
             status.problems.push(note(
                 codes::BACKUP_OVERDUE,
@@ -170,7 +194,7 @@ pub fn describe(
             codes::NO_SCHEDULED_BACKUPS,
             "",
             "the cluster has no scheduled backups".to_owned(),
-            "add `spec.backup`; see docs/operating/backup.md",
+            "remove `builtIn: false` from `spec.backup`, or add a target; below feature level 7, run `khactl upgrade features`",
         ));
     }
     if let Some(origin) = &backups.origin {
@@ -197,6 +221,23 @@ pub fn describe(
             .push(note(codes::CLUSTER_RESTORED, "", text, advice));
     }
     status.backup = Some(backup);
+}
+
+/// Says of each target where it keeps the backups. `host` is the one that takes them.
+fn targets(spec: &BackupSpec, host: Option<&str>) -> Vec<String> {
+    const EVERYWHERE: &str = "on every control-plane host";
+    let built_in = spec.built_in.then(|| format!("{BUILT_IN} ({EVERYWHERE})"));
+    let named = spec.targets.iter().map(|(name, target)| {
+        let (location, host) = (target.location(), host.unwrap_or("one host"));
+        match target {
+            TargetSpec::S3(_) => format!("{name} ({location})"),
+            _ if target.is_share() => {
+                format!("{name} ({location}, only on {host} unless it is a network share)")
+            }
+            TargetSpec::Directory(_) => format!("{name} ({location} {EVERYWHERE})"),
+        }
+    });
+    built_in.into_iter().chain(named).collect()
 }
 
 /// A warning if a host has the address of one that the restored backup knew.

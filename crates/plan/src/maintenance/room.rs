@@ -5,6 +5,7 @@
 
 use khactl_model::etcd::EtcdHealth;
 use khactl_model::spec::ValidSpec;
+use khactl_model::state::ClusterState;
 
 /// The task may fill the database up to this share of the quota, which is below the warning.
 const LIMIT_PERCENT: u64 = 75;
@@ -67,12 +68,15 @@ pub struct Room {
 }
 
 /// The newest revision that a task may compact. `spooled` is the last one that the continuous backup has queued for every target.
-pub fn compactable(spec: &ValidSpec, spooled: Option<i64>) -> i64 {
+pub fn compactable(spec: &ValidSpec, state: &ClusterState, spooled: Option<i64>) -> i64 {
     let mut flags = spec.control_plane.etcd.extra_args.keys();
     // With the operator's own interval, the task waits for the API servers' compaction.
     if flags.any(|flag| flag.ends_with("watch-progress-notify-interval")) {
         0
-    } else if spec.backup.as_ref().is_some_and(|backup| backup.continuous) {
+    } else if state
+        .backups_under(spec)
+        .is_some_and(|backups| backups.is_continuous())
+    {
         spooled.unwrap_or(0)
     } else {
         i64::MAX

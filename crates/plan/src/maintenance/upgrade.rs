@@ -119,7 +119,16 @@ pub fn plan(from: Release, to: Release, evidence: &Evidence<'_>) -> UpgradePlan 
         plan.warnings
             .push(format!("check the nodes first: kubelets of {new} {needs}"));
     }
-    plan.steps = steps(&plan, evidence.spec.backup.is_some(), minor, etcd_minor);
+    plan.steps = steps(
+        &plan,
+        evidence
+            .status
+            .backup
+            .as_ref()
+            .is_some_and(|backup| !backup.targets.is_empty()),
+        minor,
+        etcd_minor,
+    );
     plan
 }
 
@@ -137,7 +146,7 @@ fn steps(plan: &UpgradePlan, has_targets: bool, minor: bool, etcd_minor: bool) -
         from.kubernetes, to.kubernetes
     );
     let backup = if has_targets {
-        "to the targets in spec.backup"
+        "to the backup targets"
     } else {
         "to a private file on this host"
     };

@@ -3,6 +3,7 @@
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::{BackupRecord, Role};
 use khactl_plan::maintenance::backup::{backup_host, full_is_due, revision_bump};
+use khactl_plan::spec::features::spec_requirement;
 
 use crate::fake::FakeCluster;
 
@@ -59,4 +60,27 @@ fn restoring_the_same_backup_again_passes_the_revisions_served_meanwhile() {
         restored(first + 7, 0) > first + 7,
         "with a clock that is behind"
     );
+}
+
+#[test]
+fn the_built_in_backup_begins_at_level_7_unless_the_spec_declines_it() {
+    let built_in = |cluster: &FakeCluster, spec: &ClusterSpec| {
+        let backups = cluster.state.backups_under(spec);
+        backups.map(|backups| backups.built_in)
+    };
+    let (old, new) = (FakeCluster::at_level(6, 1), FakeCluster::at_level(7, 1));
+    assert_eq!(built_in(&old, &old.spec), None);
+    assert_eq!(built_in(&old, &hourly(&old)), Some(false));
+    assert_eq!(built_in(&new, &new.spec), Some(true));
+    assert_eq!(built_in(&new, &hourly(&new)), Some(true));
+    for (section, expected) in [
+        (serde_json::json!({"builtIn": false}), None),
+        (serde_json::json!({"drillSchedule": "@daily"}), Some(true)),
+    ] {
+        let mut tree = serde_json::to_value(&new.spec).unwrap();
+        tree["spec"]["backup"] = section;
+        let spec = ClusterSpec::parse(&tree.to_string()).unwrap();
+        assert_eq!(built_in(&new, &spec), expected);
+        assert_eq!(spec_requirement(&spec.to_yaml()).unwrap().level, 7);
+    }
 }

@@ -27,7 +27,7 @@ fn long_the_tutorial_leads_from_bare_hosts_to_an_upgraded_cluster() {
     install(cluster);
     let [check] = section("Check the cluster");
     run(cluster, &check, &[]);
-    turn_on_backups(cluster);
+    test_the_backup(cluster);
     let page = run_an_application(cluster);
     fail_over(cluster, &page);
     let page = patch_the_hosts(cluster, &page);
@@ -62,21 +62,13 @@ fn use_the_labs_addons(cluster: &Cluster) {
     await_no_operation(cluster);
 }
 
-fn turn_on_backups(cluster: &Cluster) {
-    let [keygen, apply, verify] = section("Turn on backups");
-    // /var/backups is the machine's.
-    let directory = ("/var/backups/khactl", "/var/lib/khactl/backups");
-    let printed = run(cluster, &keygen, &[]);
-    let recipient = printed.split_whitespace().last().expect("a recipient");
-    let lines = yaml_of("Turn on backups").replace("RECIPIENT", recipient);
-    let lines = lines.replace(directory.0, directory.1);
-    edit(cluster, &apply, "spec:", &lines);
-    let signer = until("the status shows a full backup", LONG, || {
+fn test_the_backup(cluster: &Cluster) {
+    let [test] = section("Test the backup");
+    until("the status shows a full backup", LONG, || {
         let status = cluster.run("cp1", "khactl", &["status"]).stdout;
-        let (_, rest) = status.split_once("last full")?.1.split_once("\nsigner")?;
-        rest.split_whitespace().next().map(str::to_owned)
+        status.contains("last full").then_some(())
     });
-    run(cluster, &verify, &[("FINGERPRINT", &signer), directory]);
+    run(cluster, &test, &[]);
 }
 
 /// Returns the application's page.

@@ -1,6 +1,7 @@
 //! The directories and buckets that may hold a cluster's backups.
 
 use futures::future::join_all;
+use khactl_backup::key_file::BUILT_IN_DIRECTORY;
 use khactl_backup::{Catalog, Directory, SegmentName, Target};
 use khactl_model::spec::{S3Spec, TargetSpec, ValidSpec};
 use std::collections::BTreeSet;
@@ -47,10 +48,15 @@ impl<'a> Places<'a> {
         }
     }
 
-    /// The targets of a running cluster, with the copies on its other hosts.
-    pub(super) fn add_own(&mut self, cluster: &Cluster, spec: &ValidSpec) {
-        let Some(backup) = &spec.backup else { return };
-        for target in open_targets(cluster, backup) {
+    /// The targets of a running cluster, with the copies on its other hosts. Their built-in backups
+    /// are left out unless they `may_answer`.
+    pub(super) fn add_own(&mut self, cluster: &Cluster, spec: &ValidSpec, may_answer: bool) {
+        let Some(backup) = cluster.state().backups_under(spec) else {
+            return;
+        };
+        let mut targets = open_targets(cluster, &backup);
+        targets.retain(|target| may_answer || target.readable || !target.is_built_in);
+        for target in targets {
             let place = match target.id.split_once('@').filter(|_| !target.readable) {
                 Some((_, host)) => format!("{} on {host}", target.location),
                 None => backup
@@ -59,6 +65,15 @@ impl<'a> Places<'a> {
                     .map_or(target.location, place_of),
             };
             self.add(&place, target.backend.map_err(|error| error.cause));
+        }
+    }
+
+    /// The built-in backup in that data directory, if it has this cluster's.
+    pub(super) fn add_built_in(&mut self, data_dir: &Path) {
+        let root = data_dir.join(BUILT_IN_DIRECTORY);
+        if root.join(self.cluster_id).is_dir() {
+            let place = root.display().to_string();
+            self.add(&place, Ok(Arc::new(Directory::new(root))));
         }
     }
 

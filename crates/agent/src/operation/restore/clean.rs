@@ -145,7 +145,7 @@ async fn create(
     progress: &Progress<'_>,
 ) -> Result<Arc<Member>, AgentError> {
     let verified = verify(agent, None, request, progress).await?;
-    if request.signer.is_empty() {
+    if !verified.signer_checked {
         let text = format!(
             "no `--signer` was given, and anyone who knows the recipient can create an archive: compare its signer, {}, \
              with your records",
@@ -256,7 +256,9 @@ async fn create(
             );
             progress.warn(VERIFY, &text).await;
         }
-        if let Some(cutoffs) = warn_of_newer_data(&verified, &spec, None, request, progress).await {
+        if let Some(cutoffs) =
+            warn_of_newer_data(agent, &verified, &spec, None, request, progress).await
+        {
             let note = notes::seal(&seed.sealing, cluster_id, &cutoffs)?;
             seed.secrets.insert(note.name.clone(), note);
         }
@@ -340,7 +342,7 @@ fn consequences(verified: &Verified, spec: &ValidSpec, rehearsal: bool) -> Strin
         .flat_map(|backup| backup.targets.values());
     let targets: Vec<_> = targets.map(TargetSpec::location).collect();
     let targets = if targets.is_empty() {
-        "it has none yet".to_owned()
+        "it has none besides the built-in backup".to_owned()
     } else {
         targets.join(", ")
     };

@@ -82,7 +82,11 @@ async fn rewrite_all(member: &Member, stale: &[Stale]) -> Result<Vec<(String, St
             used_bytes: status.db_size_in_use,
             quota_bytes: khactl_plan::etcd_quota_bytes(&spec),
             revision: status.revision,
-            compactable: compactable(&spec, cluster.reports().spooled_revision(time::boot_ms())),
+            compactable: compactable(
+                &spec,
+                &cluster.state(),
+                cluster.reports().spooled_revision(time::boot_ms()),
+            ),
         };
         match room.next(usage, next.bytes, time::boot_ms()) {
             Next::Write { mut bytes } => {

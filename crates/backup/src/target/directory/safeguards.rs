@@ -1,4 +1,4 @@
-//! Keeps a cluster's backups off the local disk when a share is not mounted, and out of the space that etcd needs.
+//! Keeps a cluster's backups off the local disk when a share is not mounted, and out of the space that etcd and the kubelet need.
 
 use std::fs;
 use std::io;
@@ -7,10 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::{Error, Result};
+use khactl_model::spec::EvictionThresholds;
+
+use crate::{Error, Result, Usage};
 
 /// For etcd's write-ahead log and the agent's own files.
 const RESERVE_MIN: u64 = 512 << 20;
+/// The same in inodes, unless that is more than a twentieth of all.
+const RESERVE_INODES: u64 = 10_000;
 /// How much the free space of one file system may differ between two consecutive `statvfs` calls.
 const FREE_TOLERANCE: u64 = 16 << 20;
 
@@ -28,24 +32,42 @@ pub struct Safeguards {
     pub fstab: PathBuf,
 }
 
-/// The space that backups leave to etcd.
+/// The space that backups leave free on etcd's file system.
 #[derive(Debug, Clone)]
 pub struct Reserve {
     /// etcd's data directory, which need not exist yet.
     pub etcd_directory: PathBuf,
     /// The limit of etcd's database.
     pub quota_bytes: u64,
+    /// Where this host may have a kubelet's configuration. The first file with content counts.
+    pub kubelet_files: Vec<PathBuf>,
 }
 
 impl Reserve {
-    /// The bytes to keep free on a file system of that size. The quota covers both the database's growth and the copy that a
-    /// defragmentation or a restore makes. The cap keeps a large quota on a small disk from stopping all backups, but always
-    /// leaves room to take the next one, which every other target needs too.
-    pub fn bytes(&self, total_bytes: u64) -> u64 {
+    /// What to keep free on that file system. The quota covers both the database's growth and the
+    /// copy that a defragmentation or a restore makes. The cap keeps a large quota on a small disk
+    /// from stopping all backups. There is always room to take the next one, which every other
+    /// target needs too, without making the kubelet evict Pods.
+    pub fn of(&self, space: Space) -> Usage {
+        let (total, eviction) = (space.total, self.eviction(space));
         let wanted = self.quota_bytes.saturating_add(RESERVE_MIN);
-        let database = std::fs::metadata(self.etcd_directory.join("member/snap/db"));
-        let least = RESERVE_MIN + database.map_or(0, |found| found.len());
-        wanted.min(total_bytes / 4).max(least)
+        let database = fs::metadata(self.etcd_directory.join("member/snap/db"));
+        let least = eviction.bytes + RESERVE_MIN + database.map_or(0, |found| found.len());
+        Usage {
+            bytes: wanted.min(total.bytes / 4).max(least),
+            files: eviction.files + RESERVE_INODES.min(total.files / 20),
+        }
+    }
+
+    /// The free space below which this host's kubelet evicts Pods; nothing without a kubelet.
+    pub fn eviction(&self, space: Space) -> Usage {
+        let mut texts = self.kubelet_files.iter().flat_map(fs::read_to_string);
+        let text = texts.find(|text| !text.is_empty());
+        let thresholds = text.map(|text| EvictionThresholds::parse(&text));
+        thresholds.map_or(Usage::default(), |thresholds| Usage {
+            bytes: thresholds.bytes(space.total.bytes),
+            files: thresholds.inodes(space.total.files),
+        })
     }
 }
 
@@ -80,55 +102,63 @@ impl Safeguards {
     /// Fails unless `needed` more bytes fit into `directory`.
     pub(super) fn require_space(&self, directory: &Path, needed: u64) -> Result<()> {
         // Some file systems report no size. On those, only a failed write shows that they are full.
-        let Some(space) = Space::of(directory).ok().filter(|space| space.total > 0) else {
+        let space = Space::of(directory).ok();
+        let Some(space) = space.filter(|space| space.total.bytes > 0) else {
             return Ok(());
         };
         let mut etcd = self.reserve.etcd_directory.ancestors();
         let etcd = etcd.find_map(|path| Space::of(path).ok());
         let shared = etcd.is_some_and(|etcd| etcd.is_shared_with(&space));
-        let reserve = if shared {
-            self.reserve.bytes(space.total)
-        } else {
-            0
-        };
-        if needed.saturating_add(reserve) <= space.free {
-            return Ok(());
-        }
-        let besides = if shared {
-            format!(" besides the {} MiB that are kept for etcd", reserve >> 20)
-        } else {
-            String::new()
-        };
-        Err(Error::TargetFull {
-            cause: format!(
-                "{} needs {} MiB{besides}, and {} MiB are free",
-                directory.display(),
+        let reserve = shared.then(|| self.reserve.of(space)).unwrap_or_default();
+        let (directory, free) = (directory.display(), space.free);
+        let cause = if needed.saturating_add(reserve.bytes) > free.bytes {
+            let besides = shared.then(|| {
+                let mib = reserve.bytes >> 20;
+                format!(" besides the {mib} MiB that are kept for etcd and Pods")
+            });
+            format!(
+                "{directory} needs {} MiB{}, and {} MiB are free",
                 needed.div_ceil(1 << 20),
-                space.free >> 20
-            ),
-        })
+                besides.unwrap_or_default(),
+                free.bytes >> 20
+            )
+        } else if free.files < reserve.files {
+            format!(
+                "{directory} has {} free inodes, and {} are kept for etcd and Pods",
+                free.files, reserve.files
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Error::TargetFull { cause })
     }
 }
 
-struct Space {
-    device: u64,
-    free: u64,
-    total: u64,
+/// The size of a file system. One without a fixed number of inodes has a total of no files.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Space {
+    pub device: u64,
+    pub free: Usage,
+    pub total: Usage,
 }
 
 impl Space {
-    fn of(path: &Path) -> io::Result<Self> {
+    pub fn of(path: &Path) -> io::Result<Self> {
         let found = rustix::fs::statvfs(path)?;
+        let usage = |blocks: u64, files| Usage {
+            bytes: blocks.saturating_mul(found.f_frsize),
+            files,
+        };
         Ok(Self {
             device: fs::metadata(path)?.dev(),
-            free: found.f_bavail.saturating_mul(found.f_frsize),
-            total: found.f_blocks.saturating_mul(found.f_frsize),
+            free: usage(found.f_bavail, found.f_favail),
+            total: usage(found.f_blocks, found.f_files),
         })
     }
 
     /// Btrfs subvolumes and ZFS datasets have devices of their own, but share their free space.
     fn is_shared_with(&self, other: &Self) -> bool {
-        self.device == other.device || self.free.abs_diff(other.free) <= FREE_TOLERANCE
+        self.device == other.device || self.free.bytes.abs_diff(other.free.bytes) <= FREE_TOLERANCE
     }
 }
 

@@ -8,7 +8,8 @@ use std::path::Path;
 use futures::{StreamExt, stream};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish};
 use khactl_backup::{
-    Catalog, Chain, Error, Keys, Manifest, Opened, Point, Target, open_segment, read_archive,
+    Catalog, Chain, Error, Keys, Manifest, Opened, Point, Target, key_file, open_segment,
+    read_archive, require_signer,
 };
 use khactl_errors::{chain, codes};
 use khactl_model::state::ClusterState;
@@ -63,7 +64,8 @@ pub(super) async fn verify(args: &BackupReadArgs, output: Output) -> Result<(), 
             .await?;
         segments = chain.segments;
     }
-    if args.signer.is_none() {
+    let signer_checked = !reader.signers().is_empty();
+    if !signer_checked {
         warn(
             "the signer was not checked, and anyone can encrypt an archive to a recipient: pass --signer",
         );
@@ -74,7 +76,7 @@ pub(super) async fn verify(args: &BackupReadArgs, output: Output) -> Result<(), 
         segments.iter().map(|s| s.to_ms),
     );
     let verified = Verified {
-        signer_checked: args.signer.is_some(),
+        signer_checked,
         segments: segments.len(),
         restorable_revision: revisions.fold(full.revision, i64::max),
         restorable_until_ms: times.fold(full.created_at_ms, i64::max),
@@ -137,7 +139,7 @@ impl<'a> Reader<'a> {
         let context = format!("read {}", args.source);
         let keys = match &args.key {
             Some(file) => Keys::parse(&input::text(file)?).map_err(failed(&context))?,
-            None => Keys::default(),
+            None => key_file::find(None, Path::new(&args.source)),
         };
         Ok(Self {
             args,
@@ -145,6 +147,14 @@ impl<'a> Reader<'a> {
             context,
             live: output.is_live(),
         })
+    }
+
+    /// The fingerprints of which one must have signed the backup; empty if none is known.
+    fn signers(&self) -> &[String] {
+        match &self.args.signer {
+            Some(signer) => std::slice::from_ref(signer),
+            None => self.keys.signers(),
+        }
     }
 
     /// Verifies the source if it is an archive, or else the archive of the chain that `choose` selects.
@@ -213,8 +223,9 @@ impl<'a> Reader<'a> {
         let file = File::open(path).map_err(|error| input::unreadable(path, chain(&error)))?;
         let size = file.metadata().map_or(0, |metadata| metadata.len());
         let archive = self.bar("archive", size).wrap_read(file);
-        let signer = self.args.signer.as_deref();
-        let opened = read_archive(archive, &self.keys, signer, &mut io::sink(), u64::MAX)
+        let opened = read_archive(archive, &self.keys, None, &mut io::sink(), u64::MAX)
+            .map_err(failed(&self.context))?;
+        require_signer("the archive", &opened.manifest.signer, self.signers())
             .map_err(failed(&self.context))?;
         let found = &opened.manifest.description.cluster_id;
         match &self.args.cluster {

@@ -55,7 +55,7 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
         print_progress(&format!("the API answers at https://{VIP}:{PORT}"))?;
         measure(&lab)
     })?;
-    output.show(&report, || render(&report))?;
+    output.show(&report, || render(&report) + &backups(&lab))?;
     if !report.lost.is_empty() {
         return Err(Failure::new(
             codes::LAB_WRITES_LOST,
@@ -273,6 +273,14 @@ fn verify(lab: &Lab, written: &[Sample]) -> Result<(usize, Vec<String>), Failure
         .filter_map(|name| name.as_str().map(ToOwned::to_owned))
         .collect();
     Ok((acknowledged, lost))
+}
+
+/// The lines of the status about the backups.
+fn backups(lab: &Lab) -> String {
+    let status = lab.hosts().iter().find_map(|host| status(lab, host.name()));
+    let backup = status.and_then(|status| status.backup);
+    let lines = crate::commands::status::backup::render(backup.as_ref(), crate::timestamp::now());
+    format!("\n\n{lines}")
 }
 
 fn render(report: &Report) -> String {

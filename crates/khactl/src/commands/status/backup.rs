@@ -7,7 +7,7 @@ use khactl_model::status::BackupStatus;
 
 use crate::timespan;
 
-pub(super) fn render(backup: Option<&BackupStatus>, now: Timestamp) -> String {
+pub(crate) fn render(backup: Option<&BackupStatus>, now: Timestamp) -> String {
     let Some(backup) = backup else {
         return String::new();
     };
@@ -26,10 +26,10 @@ pub(super) fn render(backup: Option<&BackupStatus>, now: Timestamp) -> String {
     let shipped = |at_ms| format!("changes shipped until {} ago", age(at_ms));
     parts.extend(backup.shipped_until_ms.map(shipped));
     parts.extend(backup.host.as_ref().map(|host| format!("on {host}")));
-    let mut lines = vec![
-        format!("backup   {}", parts.join(", ")),
-        format!("signer   {}", backup.signer),
-    ];
+    let mut lines = vec![format!("backup   {}", parts.join(", "))];
+    let targets = backup.targets.iter();
+    lines.extend(targets.map(|target| format!("target   {target}")));
+    lines.push(format!("signer   {}", backup.signer));
     lines.extend(backup.last_drill.as_ref().map(|drill| {
         format!(
             "drill    {} {} ago on {} ({}): {}",
@@ -54,6 +54,7 @@ mod tests {
         let backup = BackupStatus {
             signer: "sha256:abc".into(),
             host: Some("cp1".into()),
+            targets: vec!["builtIn (on every control-plane host)".into()],
             last_full: Some(BackupRecord {
                 created_at_ms: 400_000,
                 host_name: "cp2".into(),
@@ -73,6 +74,7 @@ mod tests {
         assert_eq!(
             render(Some(&backup), Timestamp::from_second(1000).unwrap()),
             "backup   last full 10 min ago, next in 1 h, changes shipped until 2 s ago, on cp1\n\
+             target   builtIn (on every control-plane host)\n\
              signer   sha256:abc\n\
              drill    passed 5 min ago on cp1 (12 s): read 3 Secrets"
         );

@@ -103,6 +103,9 @@ pub fn spec_requirement(yaml: &str) -> Option<Requirement> {
     let Ok(tree) = serde_saphyr::from_str::<Value>(yaml) else {
         return Some(Requirement::new(SUPPORTED_LEVEL, "a spec that is not YAML"));
     };
+    if tree["spec"]["backup"]["targets"] == serde_json::json!({}) {
+        return Some(Requirement::new(7, "spec.backup without targets"));
+    }
     for (released, level) in [(6, 7), (5, 6), (4, 5), (3, 4), (2, 3), (1, 2)] {
         if let Some(feature) = newer_field(released, "", &tree) {
             return Some(Requirement::new(level, feature));
