@@ -158,6 +158,9 @@ pub enum CredentialsCommand {
     Delete {
         /// The target's name
         target: String,
+        /// Do not ask for confirmation if the spec still has the target
+        #[arg(long)]
+        yes: bool,
     },
 }
 
