@@ -149,7 +149,7 @@ def responds(connection: http.client.HTTPConnection, path: str) -> bool:
 
 
 def shipped_revision() -> int:
-    (listing,) = json.loads(sh("khactl -o json backup list"))
+    listing = json.loads(sh("khactl -o json backup list"))[0]
     return max((found["to_revision"] for found in listing["ranges"]), default=0)
 
 

@@ -71,6 +71,11 @@ impl Share {
         )
     }
 
+    /// The same for `share` alone, without the built-in backup.
+    pub fn spec_alone(&self) -> String {
+        self.spec("").replacen('{', "{builtIn: false, ", 1)
+    }
+
     /// The arguments with which `khactl backup` reads `source`.
     pub fn reading(&self, source: &str) -> String {
         format!("{source} --key {}/key", self.directory.path().display())
@@ -204,7 +209,15 @@ impl Cluster {
             let outcome = self.khactl(host, &["backup", "list"]);
             last = outcome.to_string();
             let listings: Vec<Value> = serde_json::from_str(&outcome.stdout).ok()?;
-            (!listings.is_empty() && listings.iter().all(complete)).then_some(())
+            if !listings.is_empty() && listings.iter().all(complete) {
+                return Some(());
+            }
+            // Without a change, an idle cluster would ship its next segment only after 30 s.
+            self.sh(
+                host,
+                "etcdctl --command-timeout 1s put /khactl-tick 1 || true",
+            );
+            None
         });
         assert!(reached.is_some(), "not restorable up to {time_ms}: {last}");
     }

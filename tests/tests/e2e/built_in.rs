@@ -84,7 +84,14 @@ fn a_cluster_without_any_setting_is_restored_from_one_surviving_disk() {
     let other = format!("s/sha256:.*/sha256:{}/", "0".repeat(64));
     let script = format!("sed '{other}' /var/lib/khactl/backup-keys/* >/etc/khactl/other.key");
     cluster.sh("cp1", &script);
-    let restore = ["backup", "restore", DIRECTORY, "--yes", "--key", "/etc/khactl/other.key"];
+    let restore = [
+        "backup",
+        "restore",
+        DIRECTORY,
+        "--yes",
+        "--key",
+        "/etc/khactl/other.key",
+    ];
     let refused = cluster.khactl("cp1", &restore);
     refused.refused_with(codes::BACKUP_SIGNER_MISMATCH);
 }

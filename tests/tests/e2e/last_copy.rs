@@ -140,7 +140,7 @@ fn long_newer_backups_are_named_before_a_restore_and_kept_until_the_operator_dec
     cluster.step("a restore in place passes over newer data, which the operator deletes");
     cluster.await_restorable("cp1", now_ms());
     cluster.sh("cp1", &format!("rsync -a --exclude '.*' {target}/ {stale}"));
-    cluster.await_restorable("cp1", now_ms() + 10_000);
+    cluster.await_restorable("cp1", now_ms() + 40_000);
     let printed = restore(&stale, "--yes").ok();
     assert!(printed.contains("has newer data, up to"), "{printed}");
     cluster.await_restorable("cp1", now_ms());

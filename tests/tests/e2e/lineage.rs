@@ -11,7 +11,7 @@ use serde_json::Value;
 fn long_a_range_stays_whole_while_etcd_has_the_changes_and_a_gap_is_reported() {
     let cluster = Cluster::boot("e2ewhole", 1);
     let share = Share::new(&cluster);
-    cluster.form_from(&(cluster.spec().yaml() + &share.spec("")));
+    cluster.form_from(&(cluster.spec().yaml() + &share.spec_alone()));
     cluster.await_restorable("cp1", now_ms());
     let began_ms = cluster.await_single_range("cp1");
 
@@ -75,7 +75,7 @@ fn long_a_restore_after_a_recovery_in_place_has_no_discarded_write() {
     let cluster = Cluster::boot("e2elagging", 3);
     let disk = SmallDisk::put_under(&cluster, "cp1", 2048);
     let share = Share::new(&cluster);
-    cluster.form_from(&(cluster.spec().yaml() + &share.spec("")));
+    cluster.form_from(&(cluster.spec().yaml() + &share.spec_alone()));
     // The survivor has room for segments, but not for a full backup of this.
     cluster.sh("cp1", "for n in $(seq 30); do head -c 750000 /dev/urandom | base64 -w0 | etcdctl put /bulk/$n; done");
     cluster.put("write-kept");

@@ -24,7 +24,7 @@ const FIGURES: [(&str, u64); 9] = [
     ("threads", 6),
     ("anonymous memory in MiB", 4),
     // The Raft log is cut after every 2,000 entries, and RocksDB reclaims its files later.
-    ("disk space in MiB without etcd and bundles", 10),
+    ("disk space in MiB without etcd, bundles and backups", 10),
 ];
 
 #[test]
@@ -97,8 +97,7 @@ fn measure(cluster: &Cluster, share: &Share) -> [u64; FIGURES.len()] {
         entries.map_or(0, |entries| entries.count() as u64)
     };
     let disk_mib = |host: &String| {
-        let du =
-            "du -sm --exclude=etcd --exclude=bundles /var/lib/khactl 2>/dev/null | cut -f1 || true";
+        let du = "du -sm --exclude={etcd,bundles,built-in-backup} /var/lib/khactl 2>/dev/null | cut -f1 || true";
         cluster.sh(host, du).trim().parse().expect("a number")
     };
     [

@@ -54,7 +54,7 @@ pub(crate) struct Stored {
 /// Takes a backup and stores it in `targets`. It becomes the cluster's newest as soon as one target has it.
 ///
 /// # Errors
-/// The backup could not be taken, or every upload failed.
+/// The backup could not be taken, or reached none of the targets that count.
 pub(crate) async fn store(
     member: &Member,
     spec: &BackupSpec,
@@ -77,7 +77,9 @@ pub(crate) async fn store(
         .iter()
         .map(|(id, failure)| format!("target {id}: {}", failure.cause))
         .collect();
-    if let Some((_, first)) = failures.first().filter(|_| failures.len() == targets.len()) {
+    let wanted = targets.iter().filter(|target| !target.is_extra);
+    let of_wanted = wanted.map(|target| failures.iter().find(|(id, _)| **id == target.id));
+    if let Some([(_, first), ..]) = of_wanted.collect::<Option<Vec<_>>>().as_deref() {
         return Err(AgentError::new(
             &first.code,
             CONTEXT,

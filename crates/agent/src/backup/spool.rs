@@ -202,7 +202,9 @@ async fn drain(
                     .put(&name.path(&member.cluster.record.cluster_id), file)
                     .await?;
                 remove(file);
-                member.backup.shipped(name.to_ms);
+                if !target.is_extra {
+                    member.backup.shipped(name.to_ms);
+                }
                 Ok(())
             }));
         }

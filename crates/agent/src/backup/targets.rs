@@ -41,6 +41,9 @@ pub(crate) struct BackupTarget {
     pub readable: bool,
     /// Whether it is a copy of the built-in backup, which its own host prunes.
     pub is_built_in: bool,
+    /// Whether it is the built-in backup beside targets of the spec. Its success must not hide that
+    /// those get nothing.
+    pub(super) is_extra: bool,
     /// Whether it gets segments.
     pub(super) is_continuous: bool,
     /// The storage backend, or the error that prevented opening it.
@@ -177,6 +180,7 @@ pub(crate) fn open_targets(cluster: &Cluster, spec: &BackupSpec) -> Vec<BackupTa
             location: entry.location().to_owned(),
             readable,
             is_built_in: name == BUILT_IN,
+            is_extra: name == BUILT_IN && !spec.targets.is_empty(),
             is_continuous: name == BUILT_IN || spec.continuous,
             backend: found,
             upload: Arc::default(),

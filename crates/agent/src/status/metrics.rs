@@ -5,7 +5,7 @@ use khactl_model::command::OperationKind;
 use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
 use khactl_model::facts::{ComponentState, HostReport};
 use khactl_model::metrics::{self as m, Metric};
-use khactl_model::spec::{BackupSpec, ValidSpec};
+use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, DrillResult, OperationState};
 use khactl_model::status::ClusterStatus;
 use khactl_model::status::states;
@@ -383,7 +383,9 @@ fn backups(
     shipped_until_ms: Option<i64>,
 ) {
     let backup = state.backups_under(spec);
-    let continuous = backup.as_ref().is_some_and(BackupSpec::is_continuous);
+    let continuous = backup
+        .as_ref()
+        .is_some_and(|backup| backup.continuous || backup.targets.is_empty());
     out.set(m::BACKUP_ENABLED, backup.is_some());
     out.set(m::BACKUP_CONTINUOUS, continuous);
     let (full, drill) = (

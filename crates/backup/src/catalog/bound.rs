@@ -194,16 +194,17 @@ impl Catalog {
     /// ones, and then counted ones that follow another soon and after less than `few` changes.
     fn replaceable(&self, changes: &BTreeMap<FullName, Usage>, few: Usage) -> Vec<FullName> {
         let (mut triggered, mut surplus) = (Vec::new(), Vec::new());
-        for series in self.series() {
-            for span in self.spans(&series) {
+        let all = self.series();
+        // A later series may continue from any backup that it inherits.
+        let inherited: Vec<_> = all.iter().flat_map(|one| one.inherited.keys()).collect();
+        for series in all
+            .iter()
+            .filter(|one| !inherited.iter().any(|id| one.owns(**id)))
+        {
+            for span in self.spans(series) {
                 let mut base = span.fulls[0].0;
                 let inner = span.fulls[1..].split_last().map_or(&[][..], |(_, r)| r);
-                // A later series may continue from any backup that it inherits.
-                let is_shared = self.series().iter().any(|other| {
-                    let mut inherited = other.inherited.keys();
-                    inherited.any(|timeline| series.owns(*timeline))
-                });
-                for (full, _) in inner.iter().filter(|_| !is_shared) {
+                for (full, _) in inner {
                     let between = changes.range(base.min(*full)..*full);
                     let between: Usage = between.map(|(_, usage)| *usage).sum();
                     let is_soon = full.created_at_ms - base.created_at_ms < SURPLUS_MS;

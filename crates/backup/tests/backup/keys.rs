@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use khactl_backup::{Keys, Recipients, S3, S3Credentials, S3Options, Signer, key_file, require_signer};
+use khactl_backup::{
+    Keys, Recipients, S3, S3Credentials, S3Options, Signer, key_file, require_signer,
+};
 
 use crate::support::{Operator, code, message, signer};
 

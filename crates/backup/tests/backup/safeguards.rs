@@ -164,9 +164,7 @@ async fn the_reserve_is_clear_of_the_kubelets_thresholds_for_bytes_and_inodes() 
     let (bytes, files) = (15 * GIB + 512 * MIB, 60_000);
     assert_eq!(kept(), Usage { bytes, files });
 
-    configure(
-        "evictionHard: {nodefs.available: 0%, imagefs.available: 0%, nodefs.inodesFree: 1T}",
-    );
+    configure("evictionHard: {nodefs.available: 0%, imagefs.available: 0%, nodefs.inodesFree: 1T}");
     let stored = put(&target(host.path(), None), &path(), b"").await;
     assert!(message(stored).contains("free inodes"));
 }

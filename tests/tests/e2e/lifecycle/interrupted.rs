@@ -76,8 +76,8 @@ fn a_broken_bundle_is_replaced_after_an_irreversible_step(cluster: &Cluster) -> 
     apply(&broken, "--no-emulation --skip-rehearsal --yes").refused_with("KHA2705");
     let advice = cluster.await_problem("KHA3300").advice;
     assert!(advice.contains("another patch release"), "{advice}");
-    let safety_backup = || cluster.sh("cp1", "sha256sum /var/lib/khactl/safety-backup/*");
-    let before = safety_backup();
+    let safety_backups = "sha256sum /var/lib/khactl/built-in-backup/*/full/*96Z-*";
+    let before = cluster.sh("cp1", safety_backups);
 
     cluster.step("another bundle replaces it");
     apply(&BundleCopy::of(&bundle_of(OLD)), "--yes").refused_with("KHA2704");
@@ -97,7 +97,7 @@ fn a_broken_bundle_is_replaced_after_an_irreversible_step(cluster: &Cluster) -> 
         (status.upgrade, status.kubernetes_version),
         (None, bundle_versions().0)
     );
-    assert_eq!(safety_backup(), before);
+    assert!(cluster.sh("cp1", safety_backups).starts_with(&before));
     kubectl(cluster, "-n shop get secret till");
     good
 }

@@ -9,7 +9,6 @@ use super::{
 };
 
 const FILES: &str = "    apiServer:\n      extraArgs: {token-auth-file: /var/lib/khactl/pki/kube-apiserver/files/note}\n  files:\n    note: {content: \"a,b,c\"}\n";
-const SAFETY_BACKUP: &str = "/var/lib/khactl/safety-backup/before-upgrade.tar.zst";
 
 #[test]
 fn a_hardened_host_is_upgraded_and_keeps_its_secrets_through_a_rotation_and_a_restore() {
@@ -40,19 +39,15 @@ fn a_hardened_host_is_upgraded_and_keeps_its_secrets_through_a_rotation_and_a_re
     for component in ["etcd", "kube-apiserver", "kube-scheduler"] {
         assert!(arguments(&cluster, "cp1", component).starts_with(&next.path()));
     }
-    assert_eq!(
-        cluster
-            .sh("cp1", &format!("stat -c %a {SAFETY_BACKUP}"))
-            .trim(),
-        "600"
+    cluster.sh("cp1", "test ! -e /var/lib/khactl/safety-backup");
+    let safety_backup = cluster.sh(
+        "cp1",
+        "ls /var/lib/khactl/built-in-backup/*/full/*96Z-* | tail -n 1",
     );
 
     cluster.step("every key is rotated");
     let keys = || cluster.status("cp1").unwrap().keys;
-    let (before, signer) = (
-        keys(),
-        cluster.status("cp1").unwrap().backup.unwrap().signer,
-    );
+    let before = keys();
     khactl(&cluster, "cp1", "certs rotate-ca all").refused_with("KHA2353");
     khactl(&cluster, "cp1", "certs rotate-ca all --yes").ok();
     khactl(&cluster, "cp1", "certs continue").ok();
@@ -81,7 +76,7 @@ fn a_hardened_host_is_upgraded_and_keeps_its_secrets_through_a_rotation_and_a_re
         khactl(
             &cluster,
             "cp1",
-            &format!("backup restore {SAFETY_BACKUP} --signer {signer} --yes"),
+            &format!("backup restore {} --yes", safety_backup.trim()),
         )
         .ok();
         assert_canary(&cluster);

@@ -109,7 +109,11 @@ impl Safeguards {
         let mut etcd = self.reserve.etcd_directory.ancestors();
         let etcd = etcd.find_map(|path| Space::of(path).ok());
         let shared = etcd.is_some_and(|etcd| etcd.is_shared_with(&space));
-        let reserve = shared.then(|| self.reserve.of(space)).unwrap_or_default();
+        let reserve = if shared {
+            self.reserve.of(space)
+        } else {
+            Usage::default()
+        };
         let (directory, free) = (directory.display(), space.free);
         let cause = if needed.saturating_add(reserve.bytes) > free.bytes {
             let besides = shared.then(|| {
