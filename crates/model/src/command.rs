@@ -162,6 +162,9 @@ pub enum Command {
     RevokeUser { name: String },
     /// A change of the nodes, or of the hosts that are drained.
     Nodes(crate::state::NodeCommand),
+    /// Applies all of these commands in order, or none if one of them is refused. Returns the last
+    /// number other than 0 that they return.
+    Batch(Vec<Command>),
 }
 
 /// See [`Command::Upgrade`].

@@ -7,6 +7,7 @@ mod apply;
 mod arguments;
 mod audit;
 mod backup;
+mod batch;
 mod ca_file;
 mod features;
 mod host;
@@ -43,6 +44,7 @@ pub use backup::{
     BackupRecord, Backups, DrillRecord, DrillResult, GENERATION, Origin, PENDING_READ_KEYS,
     READ_KEYS, STOP,
 };
+pub use batch::BATCH_LEVEL;
 pub use features::{SAFE_DEFAULTS_LEVEL, SUPPORTED_LEVEL};
 pub use host::{EtcdMember, EtcdStage, Host, Removal, Role};
 pub use journal::{DRAIN, RESTART};

@@ -21,7 +21,7 @@ impl ClusterState {
         outcome
     }
 
-    fn execute(&mut self, entry: &Entry) -> Result<u64, Refused> {
+    pub(super) fn execute(&mut self, entry: &Entry) -> Result<u64, Refused> {
         match &entry.command {
             Command::Manifests(change) => self.change_manifests(change, entry.at_ms),
             Command::CreateCluster(create) => self.create_cluster(entry, create),
@@ -95,6 +95,7 @@ impl ClusterState {
             Command::Nodes(command) => self.change_nodes(command, entry.at_ms),
             Command::AddUser(user) => self.add_user(user, entry.at_ms),
             Command::RevokeUser { name } => self.revoke_user(name),
+            Command::Batch(commands) => self.execute_batch(entry, commands),
             Command::RecordStep {
                 operation,
                 step,

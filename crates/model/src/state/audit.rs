@@ -121,6 +121,10 @@ fn audit_text(command: &Command) -> Option<String> {
             format!("add user {} with role {}", user.name, user.role.as_str())
         }
         Command::RevokeUser { name } => format!("revoke user {name}"),
+        Command::Batch(commands) => {
+            let texts: Vec<_> = commands.iter().filter_map(audit_text).collect();
+            (!texts.is_empty()).then(|| texts.join("; "))?
+        }
         // Steps are already in the journal. Backups are routine, and would push everything else out.
         Command::RecordStep { .. }
         | Command::AdvanceOperation(_)

@@ -26,7 +26,20 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
             found: wire.version,
         });
     }
-    let command = match wire.command.ok_or(EntryError::Unknown)? {
+    Ok(Entry {
+        actor: wire.actor,
+        at_ms: wire.at_ms,
+        command: command_from(wire.command)?,
+    })
+}
+
+fn command_from(wire: Option<Wire>) -> Result<Command, EntryError> {
+    Ok(match wire.ok_or(EntryError::Unknown)? {
+        Wire::Batch(batch) => {
+            let parts = batch.entries.into_iter();
+            let commands = parts.map(|part| command_from(part.command));
+            Command::Batch(commands.collect::<Result<_, _>>()?)
+        }
         Wire::StageManifests(stage) => Command::Manifests(manifests::stage(stage)),
         Wire::ActivateManifests(activate) => Command::Manifests(manifests::activate(activate)),
         Wire::ForgetObjects(forget) => Command::Manifests(manifests::forget(forget)),
@@ -195,11 +208,6 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
             host_id: r.host_id,
             lease_key: field("lease_key", "", r.lease_key.map(secret_from))?,
         }),
-    };
-    Ok(Entry {
-        actor: wire.actor,
-        at_ms: wire.at_ms,
-        command,
     })
 }
 

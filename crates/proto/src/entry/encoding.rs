@@ -9,7 +9,25 @@ use crate::v1::{self, entry::Command as Wire};
 
 /// Encodes an entry for the log.
 pub fn encode(entry: &Entry) -> Vec<u8> {
-    let command = match entry.command.clone() {
+    v1::Entry {
+        version: ENTRY_VERSION,
+        actor: entry.actor.clone(),
+        at_ms: entry.at_ms,
+        command: Some(command_to(entry.command.clone())),
+    }
+    .encode_to_vec()
+}
+
+fn command_to(command: Command) -> Wire {
+    match command {
+        Command::Batch(commands) => {
+            let part = |command| v1::Entry {
+                command: Some(command_to(command)),
+                ..v1::Entry::default()
+            };
+            let entries = commands.into_iter().map(part).collect();
+            Wire::Batch(v1::Batch { entries })
+        }
         Command::Manifests(change) => manifests::encode(change),
         Command::CreateCluster(c) => Wire::CreateCluster(v1::CreateCluster {
             id: c.id,
@@ -195,12 +213,5 @@ pub fn encode(entry: &Entry) -> Vec<u8> {
         Command::RaiseFeatureLevel { level, host_ids } => {
             Wire::RaiseFeatureLevel(v1::RaiseFeatureLevel { level, host_ids })
         }
-    };
-    v1::Entry {
-        version: ENTRY_VERSION,
-        actor: entry.actor.clone(),
-        at_ms: entry.at_ms,
-        command: Some(command),
     }
-    .encode_to_vec()
 }

@@ -82,6 +82,10 @@ fn every_command_survives_the_log() {
             expires_at_ms: 5,
         }),
         Command::RevokeUser { name: "ann".into() },
+        Command::Batch(vec![
+            Command::AbortRemoval { operation: 7 },
+            Command::RevokeUser { name: "ann".into() },
+        ]),
         khactl_model::state::RecordCommand::SetPodCidrs {
             name: "n1".into(),
             pod_cidrs: vec!["10.244.1.0/24".parse().unwrap()],

@@ -2,7 +2,7 @@
 
 use khactl_model::command::{Command, KeyCommand, OperationKind};
 use khactl_model::manifests::ManifestCommand;
-use khactl_model::state::{Role, SUPPORTED_LEVEL};
+use khactl_model::state::{BATCH_LEVEL, Role, SUPPORTED_LEVEL};
 use serde_json::Value;
 
 use super::released_fields::newer_field;
@@ -52,6 +52,11 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
             if tokens.iter().any(|token| token.role == Role::Node) =>
         {
             level_2("restoring a node token")
+        }
+        Command::Batch(commands) => {
+            let own = Requirement::new(BATCH_LEVEL, "several commands in one log entry");
+            let all = commands.iter().filter_map(requirement).chain([own]);
+            all.max_by_key(|needed| needed.level)
         }
         Command::ChangeFiles(_) => level_1("spec.files"),
         Command::MoveHost { .. } => level_1("changing a host's address"),
