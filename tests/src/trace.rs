@@ -43,13 +43,6 @@ impl Trace {
         }
     }
 
-    /// The same without one file, for what a host may keep for its next try.
-    #[must_use]
-    pub fn without(mut self, path: &str) -> Self {
-        self.files.remove(Path::new(path));
-        self
-    }
-
     /// Panics, naming what differs, unless both are the same.
     #[track_caller]
     pub fn assert_same(&self, before: &Self, after_what: &str) {

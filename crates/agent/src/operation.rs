@@ -42,6 +42,7 @@ use tonic::transport::Channel;
 
 use crate::error::AgentError;
 use crate::state::agent::Agent;
+use crate::state::cancellation;
 use crate::state::cluster::Cluster;
 use crate::state::member_record::MemberRecord;
 use crate::time;
@@ -97,7 +98,8 @@ async fn own_operation(
 }
 
 /// Starts an operation on the leader: calls `local` if this host leads, and otherwise sends `message` with `remote`. Retries across
-/// leader changes, so the request must be idempotent.
+/// leader changes, so the request must be idempotent. A request that begins nothing belongs in
+/// [`cancellation::preparing`].
 ///
 /// # Errors
 /// The leader rejects the request, or there is no leader.
@@ -116,12 +118,12 @@ where
     loop {
         let result = match cluster.leader_address() {
             None => local().await,
-            Some(leader) => remote(
-                cluster.peer(leader),
-                time::within(LEADER_TIMEOUT, message.clone()),
-            )
-            .await
-            .map_err(|status| AgentError::from_status(context, &status)),
+            Some(leader) => {
+                cancellation::begin().await;
+                let request = time::within(LEADER_TIMEOUT, message.clone());
+                let answer = remote(cluster.peer(leader), request).await;
+                answer.map_err(|status| AgentError::from_status(context, &status))
+            }
         };
         let is_retryable = |error: &AgentError| {
             matches!(

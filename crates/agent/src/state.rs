@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 pub(crate) mod agent;
 pub(crate) mod automation;
 pub(crate) mod backup;
+pub(crate) mod cancellation;
 pub(crate) mod cluster;
 pub(crate) mod current_spec;
 pub(crate) mod disk_usage;

@@ -51,7 +51,7 @@ pub use reboot::{
 };
 pub use repair::{RepairRefusal, begin_repair, is_evicted};
 pub use restart::{begin_restart, check_restart};
-pub use restore::BYTES;
+pub use restore::{BYTES, begin_restore};
 pub use rotate::{CONFIRM_DROP, CONFIRM_SWITCH, RotationTask, instructions, restarted_for};
 pub use upgrade::DISTRIBUTE;
 
@@ -242,14 +242,13 @@ pub fn abort(state: &ClusterState, operation: u64, actor: &str) -> Command {
     }
 }
 
-/// The command that ends a committed restore, so that another can begin.
-pub fn supersede_restore(operation: u64) -> Command {
-    record(
-        operation,
-        ABORTED,
-        StepState::Failed,
-        "by a newer restore".to_owned(),
-    )
+/// What an operator who has stopped following a running operation can do.
+pub fn how_to_go_on(state: &ClusterState, id: u64) -> String {
+    let follow = format!("`khactl operation show {id}` shows its progress");
+    match state.would_accept(abort(state, id, "")) {
+        Ok(()) => format!("{follow}, and `khactl operation abort {id}` aborts it"),
+        Err(_) => format!("{follow}; it cannot be aborted"),
+    }
 }
 
 /// The next steps of all removals. They do not block each other, because one may be waiting for the removal of another, dead host.

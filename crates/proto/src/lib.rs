@@ -11,6 +11,8 @@ pub use refusal::{refusal, status};
 
 /// The user agent of a client that ends every command at its own timeout, so that khad needs no limit for a step.
 pub const TIMED_CLIENT: &str = "khactl-with-timeout";
+/// The response header with the ID of a call that streams its progress; see `calls.proto`.
+pub const CALL_HEADER: &str = "khactl-call";
 /// How long khad follows one step for any other client, or for one that has gone.
 pub const STEP_TIMEOUT: std::time::Duration = std::time::Duration::from_mins(10);
 

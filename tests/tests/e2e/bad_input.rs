@@ -5,9 +5,6 @@ use std::collections::BTreeSet;
 use khactl_tests::{BundleCopy, Cluster, Outcome, SOON, SPEC, SmallDisk, Trace, until};
 use serde_json::Value;
 
-/// A joining host keeps this key, so that a retry has the same identity.
-const JOINERS_KEY: &str = "pki/khad/tls.key";
-
 /// A spec with four mistakes. `POSITIONS` has their locations and codes.
 const MISTAKES: &str = "\
 apiVersion: khactl.io/v1alpha1
@@ -55,7 +52,7 @@ fn bad_input_is_refused_each_with_its_own_code_and_changes_nothing() {
     cluster.await_ready(2);
 
     cluster.step("join with a token that is used up");
-    let before = Trace::of(cluster.host("cp3")).without(JOINERS_KEY);
+    let before = Trace::of(cluster.host("cp3"));
     let refused = cluster.join("cp3", "cp1", &token);
     codes.note(&refused, "KHA2013");
     unchanged(&cluster, "cp3", &before, "a used token");
@@ -83,7 +80,7 @@ impl Codes {
 
 #[track_caller]
 fn unchanged(cluster: &Cluster, host: &str, before: &Trace, after_what: &str) {
-    let now = Trace::of(cluster.host(host)).without(JOINERS_KEY);
+    let now = Trace::of(cluster.host(host));
     now.assert_same(before, after_what);
 }
 
@@ -158,7 +155,7 @@ fn init_refuses(cluster: &Cluster, codes: &mut Codes) {
 
 fn join_refuses(cluster: &Cluster, codes: &mut Codes) {
     let good = cluster.token("cp1", &["--ttl", "30m"]);
-    let before = Trace::of(cluster.host("cp2")).without(JOINERS_KEY);
+    let before = Trace::of(cluster.host("cp2"));
     let check = |what: &str| {
         unchanged(cluster, "cp2", &before, what);
         let members = cluster.leaders_status().map(|status| status.hosts.len());

@@ -8,6 +8,7 @@ use khactl_proto::v1::admin_server::AdminServer;
 use khactl_proto::v1::backup_copies_server::BackupCopiesServer;
 use khactl_proto::v1::backups_server::BackupsServer;
 use khactl_proto::v1::bundle_server::BundleServer;
+use khactl_proto::v1::calls_server::CallsServer;
 use khactl_proto::v1::enrol_server::EnrolServer;
 use khactl_proto::v1::hosts_server::HostsServer;
 use khactl_proto::v1::keys_server::KeysServer;
@@ -121,6 +122,7 @@ fn user_routes(agent: &Arc<Agent>) -> Routes {
         .add_service(guarded(agent, MaintenanceServer::new))
         .add_service(guarded(agent, UpgradesServer::new))
         .add_service(guarded(agent, HostsServer::new))
+        .add_service(guarded(agent, CallsServer::new))
         .add_service(guarded(agent, KeysServer::new))
         .add_service(guarded(agent, MonitoringServer::new))
         .add_service(guarded(agent, NodesServer::new))

@@ -184,7 +184,7 @@ pub(crate) async fn install(
         member,
         INSTALL,
         actor,
-        Command::Keys(KeyCommand::Begin { next }),
+        vec![Command::Keys(KeyCommand::Begin { next })],
         &progress,
     )
     .await;

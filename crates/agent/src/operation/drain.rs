@@ -13,6 +13,7 @@ use super::{LOG_TIMEOUT, ProgressSender, caught_up};
 use crate::error::AgentError;
 use crate::pki::api_client::api;
 use crate::reconcile::workloads::drains::{self, DrainTimer, RETRY_INTERVAL};
+use crate::state::cancellation;
 use crate::state::member::Member;
 use crate::status::cluster_status;
 use crate::time;
@@ -35,6 +36,12 @@ pub(crate) async fn set_maintenance(
     };
     let proposed = member.cluster.propose(actor, command.into()).await;
     proposed.map_err(|error| error.with_context(CONTEXT))?;
+    let (verb, effect) = if request.active {
+        ("end", "returns the host to service")
+    } else {
+        ("begin", "drains the host again")
+    };
+    cancellation::set_way_back(format!("`khactl maintenance {verb} {name}` {effect}"));
     caught_up(&member.cluster, CONTEXT, LOG_TIMEOUT).await?;
     if !request.active {
         await_uncordoned(member, &progress).await;

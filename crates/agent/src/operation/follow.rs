@@ -2,7 +2,7 @@
 
 use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind, StepState};
-use khactl_model::state::{ABORTED, Operation, OperationState};
+use khactl_model::state::{ABORTED, ClusterState, Operation, OperationState};
 use khactl_model::status::ClusterStatus;
 use khactl_model::status::states;
 use khactl_plan::operation::{API_AT_VIP, Journal, StepDef, journaled_steps};
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::progress::{Progress, StepDeadline};
 use crate::error::AgentError;
+use crate::state::cancellation;
 use crate::state::member::Member;
 use crate::status::cluster_status;
 
@@ -38,6 +39,7 @@ impl<'a> Follower<'a> {
         id: u64,
         resumed: bool,
     ) -> Self {
+        cancellation::follows(id);
         let earlier = member
             .cluster
             .state()
@@ -305,23 +307,31 @@ fn aborted(record: &Operation) -> AgentError {
     )
 }
 
-/// Proposes a command that starts or changes a per-host operation, and follows it to completion.
+/// Proposes the commands that start or change a per-host operation, and follows it to completion.
 ///
 /// # Errors
-/// The state machine rejects the command, or see [`Follower::per_host_steps`].
+/// The state machine rejects a command, or see [`Follower::per_host_steps`].
 pub(super) async fn propose_and_follow(
     member: &Member,
     context: &str,
     actor: &str,
-    command: Command,
+    commands: Vec<Command>,
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
     let before = member.cluster.state();
-    let id = member
-        .cluster
-        .propose(actor, command)
-        .await
-        .map_err(|r| r.with_context(context))?;
+    let proposed = member.cluster.propose_all(actor, commands).await;
+    let id = proposed.map_err(|r| r.with_context(context))?;
+    follow_proposed(member, context, id, &before, progress).await
+}
+
+/// The second half of [`propose_and_follow`]. `before` is the state before the proposal.
+pub(super) async fn follow_proposed(
+    member: &Member,
+    context: &str,
+    id: u64,
+    before: &ClusterState,
+    progress: &Progress<'_>,
+) -> Result<(), AgentError> {
     // The entry may have resumed the operation, so its mere presence is not enough.
     super::caught_up(&member.cluster, context, super::LOG_TIMEOUT).await?;
     let follower = Follower::new(member, progress, id, before.operations.contains_key(&id));

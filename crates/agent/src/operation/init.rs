@@ -37,7 +37,7 @@ use crate::state::agent::Agent;
 use crate::state::cluster::{Cluster, raft_error};
 use crate::state::member::Member;
 use crate::state::member_record::{MemberRecord, RaftTiming};
-use crate::state::{features, manifests};
+use crate::state::{cancellation, features, manifests};
 
 const CONTEXT: &str = "initialize a cluster";
 /// A group of one elects itself within a second.
@@ -188,6 +188,7 @@ pub(super) async fn follow(
     progress: &Progress<'_>,
     resumed: bool,
 ) -> Result<(), AgentError> {
+    cancellation::begin().await;
     Bootstrap::forget(agent).await?;
     agent
         .store
@@ -336,6 +337,7 @@ pub(super) async fn create_cluster(
     let host_name = agent.config.host_name.clone();
     let address = preflight::own_address(agent, CONTEXT)?;
 
+    cancellation::begin().await;
     progress.begin("authorities").await;
     let begun = running
         .as_ref()

@@ -31,6 +31,7 @@ use crate::preflight;
 use crate::preflight::argument_files::JoinCheck;
 use crate::reconcile::vip_route;
 use crate::state::agent::Agent;
+use crate::state::cancellation;
 use crate::state::cluster::Cluster;
 use crate::state::member::Member;
 use crate::state::member_record::{Contact, MemberRecord, RaftTiming};
@@ -76,6 +77,7 @@ pub(crate) async fn run(
         enrol(agent, request, &token, &progress).await?
     };
 
+    cancellation::begin().await;
     agent
         .store
         .set_unreported(Some(OperationKind::Join))
@@ -159,9 +161,7 @@ async fn enrol(
     let key = if let Some(pem) = agent.store.key().await? {
         CertKey::from_pem("agent", &pem).map_err(|e| key_error(&e))?
     } else {
-        let key = CertKey::generate("agent").map_err(|e| key_error(&e))?;
-        agent.store.save_key(&key.pem()).await?;
-        key
+        CertKey::generate("agent").map_err(|e| key_error(&e))?
     };
     let admission = v1::AdmitRequest {
         token_id: token.id().to_owned(),
@@ -211,6 +211,9 @@ async fn enrol(
         for warning in host.into_iter().chain(sites) {
             progress.warn("admit", &warning).await;
         }
+        cancellation::begin().await;
+        // Only the same key can resume an admission whose answer is lost.
+        agent.store.save_key(&key.pem()).await?;
         admit(&mut client, endpoint, &admission, false).await?
     };
     answer.close().await;

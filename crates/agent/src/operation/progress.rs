@@ -12,7 +12,7 @@ use crate::error::AgentError;
 /// How often a waiting step reports its reason.
 pub(super) const WAITING_EVERY: Duration = Duration::from_secs(5);
 
-/// The stream of progress lines. A disconnected client does not cancel the command.
+/// The stream of progress lines. A command that has begun continues if its client disconnects.
 pub(crate) struct ProgressSender {
     pub lines: tokio::sync::mpsc::Sender<Result<v1::Progress, tonic::Status>>,
     /// See [`khactl_proto::TIMED_CLIENT`].

@@ -18,6 +18,7 @@ use super::progress::Progress;
 use super::{LEADER_TIMEOUT, LOG_TIMEOUT, ProgressSender, caught_up, no_host, on_leader};
 use crate::error::AgentError;
 use crate::reconcile::leader_loop::with_cluster_cx;
+use crate::state::cancellation;
 use crate::state::features;
 use crate::state::member::Member;
 use crate::state::new_leader::wait_for_reports;
@@ -40,7 +41,7 @@ pub(crate) async fn run(
     require_level(member).await?;
     // Only the leader knows which hosts it cannot ask whether they need a reboot.
     if request.if_required {
-        match plan(member, request).await {
+        match cancellation::preparing(Box::pin(plan(member, request))).await {
             Err(error) if error.code == codes::CLIENT_VERSION_MISMATCH => {}
             planned => warn_of_skipped(&progress, &planned?).await,
         }

@@ -11,12 +11,13 @@ use khactl_plan::spec::features::requirement;
 use khactl_proto::v1;
 use zeroize::Zeroizing;
 
-use super::follow::{Follower, propose_and_follow};
+use super::follow::{Follower, follow_proposed, propose_and_follow};
 use super::progress::Progress;
 use super::{ProgressSender, expired_ca};
 use crate::error::AgentError;
 use crate::pki::{company, issue, new_keys};
 use crate::state::agent::Agent;
+use crate::state::cancellation;
 use crate::state::cluster::Cluster;
 use crate::state::features;
 use crate::state::member::Member;
@@ -24,6 +25,8 @@ use crate::status::cluster_status;
 use crate::time;
 
 pub(crate) const CONTEXT: &str = "rotate keys";
+const DISCARDED: &str = "the key of the pending signing request was deleted, because a former host \
+                         has had it; run `khactl certs csr kubernetes` again";
 
 /// Rotates the named keys, or follows their rotation. See [`stages`].
 ///
@@ -80,19 +83,26 @@ pub(crate) async fn run(
                 request.accept_interruption,
             )
             .await?;
-            discard_exposed_key(&member.cluster, actor, &progress).await?;
-            record_request(&member.cluster, actor, &stages[first..]).await?;
         }
-        for keys in &stages[first..] {
-            let next = generate(agent, &member.cluster, &spec, keys).await?;
-            propose_and_follow(
-                member,
-                CONTEXT,
-                actor,
-                Command::Keys(KeyCommand::Begin { next }),
-                &progress,
-            )
-            .await?;
+        for (at, keys) in stages.iter().enumerate().skip(first) {
+            let cluster = &member.cluster;
+            let next = generate(agent, cluster, &spec, keys).await?;
+            let before = cluster.state();
+            let discard = discard_exposed_key(&before).filter(|_| at == first);
+            let discards = discard.is_some();
+            let record = if at == first {
+                record_request(cluster, &stages[first..])?
+            } else {
+                None
+            };
+            let begin = Command::Keys(KeyCommand::Begin { next });
+            let commands = [discard, Some(begin), record].into_iter().flatten();
+            let proposed = cluster.propose_all(actor, commands.collect()).await;
+            let id = proposed.map_err(|r| r.with_context(CONTEXT))?;
+            if discards {
+                progress.warn("check", DISCARDED).await;
+            }
+            follow_proposed(member, CONTEXT, id, &before, &progress).await?;
         }
         Ok(())
     };
@@ -175,15 +185,12 @@ fn stages(keys: &[Key]) -> Vec<Vec<Key>> {
     keys.chunk_by(together).map(<[Key]>::to_vec).collect()
 }
 
-/// Records the keys of all stages, so that `status` reports those that this command does not get to.
-async fn record_request(
-    cluster: &Cluster,
-    actor: &str,
-    stages: &[Vec<Key>],
-) -> Result<(), AgentError> {
+/// The command that records the keys of all stages, so that `status` reports those that this
+/// command does not get to.
+fn record_request(cluster: &Cluster, stages: &[Vec<Key>]) -> Result<Option<Command>, AgentError> {
     let state = cluster.state();
     if stages.len() < 2 && requested::remaining(&state).is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     let secret = SealedSecret {
         public_pem: requested::record(&state, &stages.concat(), time::wall_ms()),
@@ -194,8 +201,7 @@ async fn record_request(
             &[],
         )?
     };
-    let stored = cluster.propose(actor, Command::SetSecret(secret)).await;
-    stored.map(drop).map_err(|r| r.with_context(CONTEXT))
+    Ok(Some(Command::SetSecret(secret)))
 }
 
 async fn generate(
@@ -206,6 +212,8 @@ async fn generate(
 ) -> Result<Vec<SealedSecret>, AgentError> {
     if keys == [Key::Sealing] {
         let key = Zeroizing::new(issue::entropy()?);
+        // The key must be on the disk before the log names it. Without that entry it is never used.
+        cancellation::begin().await;
         cluster.sealing_keys.add(&agent.store, &key).await?;
         return Ok(vec![new_keys::sealing_entry(&key)]);
     }
@@ -247,7 +255,7 @@ pub(crate) async fn resume(
             operation,
             paused: false,
         };
-        propose_and_follow(member, CONTEXT, actor, command, &progress).await
+        propose_and_follow(member, CONTEXT, actor, vec![command], &progress).await
     } else {
         Follower::new(member, &progress, operation, true)
             .per_host_steps()
@@ -283,7 +291,7 @@ pub(crate) async fn renew(
                 member,
                 context,
                 actor,
-                Command::Keys(KeyCommand::Renew),
+                vec![Command::Keys(KeyCommand::Renew)],
                 &progress,
             )
             .await?;
@@ -410,24 +418,16 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Deletes a pending key that a former host has had. Once the sealing key is rotated, nothing else would prevent its installation.
-async fn discard_exposed_key(
-    cluster: &Cluster,
-    actor: &str,
-    progress: &Progress<'_>,
-) -> Result<(), AgentError> {
-    let state = cluster.state();
-    if state.secrets.contains_key(company::PENDING)
-        && !state.outsiders_with_sealing_key().is_empty()
-    {
-        let deleted = SealedSecret {
+/// The command that deletes a pending key that a former host has had. Once the sealing key is
+/// rotated, nothing else would prevent its installation, so it precedes the rotation's beginning.
+fn discard_exposed_key(state: &ClusterState) -> Option<Command> {
+    let is_exposed = state.secrets.contains_key(company::PENDING)
+        && !state.outsiders_with_sealing_key().is_empty();
+    is_exposed.then(|| {
+        Command::SetSecret(SealedSecret {
             name: company::PENDING.to_owned(),
             sealed: Vec::new(),
             public_pem: String::new(),
-        };
-        cluster.propose(actor, Command::SetSecret(deleted)).await?;
-        let text = "the key of the pending signing request was deleted, because a former host has had it; run `khactl certs csr kubernetes` again";
-        progress.warn("check", text).await;
-    }
-    Ok(())
+        })
+    })
 }

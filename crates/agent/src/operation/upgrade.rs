@@ -6,37 +6,35 @@ mod etcd;
 mod nodes;
 mod pools;
 mod rehearsal;
+mod safety_backup;
 
 use khactl_backup::FullKind;
 use khactl_errors::codes;
-use khactl_host::files::{self, Attributes};
 use khactl_model::command::{Command, OperationKind, UpgradeCommand};
 use khactl_model::spec::{KubernetesVersion, ValidSpec};
 use khactl_model::state::{Release, Stage, Upgrade, minor_of};
 use khactl_plan::maintenance::upgrade::{check_finalize, kubelet_skew, replacement, unhealthy};
 use khactl_proto::v1;
-use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt;
 
 use super::ProgressSender;
-use super::follow::propose_and_follow;
+use super::follow::{follow_proposed, propose_and_follow};
 use super::progress::Progress;
 use crate::backup::targets::open_targets;
-use crate::backup::{ProgressText, blocking, create, full, io_error};
-use crate::error::{AgentError, host_error};
+use crate::backup::{ProgressText, full};
+use crate::error::AgentError;
 use crate::pki::issue;
 use crate::state::agent::Agent;
+use crate::state::cancellation;
 use crate::state::cluster::Cluster;
-use crate::state::local_store::SAFETY_BACKUP;
 use crate::state::member::Member;
 use crate::status::cluster_status;
+use safety_backup::SafetyBackup;
 
 pub(crate) use checks::plan;
 
 pub(crate) const CONTEXT: &str = "upgrade the cluster";
 const CHECK: &str = "check";
 const BACKUP: &str = "backup";
-const SAFETY_FILE: &str = "before-upgrade.tar.zst";
 
 /// Runs an upgrade, or follows the same one.
 ///
@@ -53,19 +51,26 @@ pub(crate) async fn apply(
     progress.begin(CHECK).await;
     let (spec, bundle) = checks::prepare(&member.cluster, request).await?;
     let state = member.cluster.state();
-    let resume = |upgrade: &Upgrade| UpgradeCommand::Begin {
-        from: upgrade.from.clone(),
-        to: upgrade.to.clone(),
-        emulate: upgrade.goal == Stage::Emulated,
+    let resume = |upgrade: &Upgrade| {
+        Command::Upgrade(UpgradeCommand::Begin {
+            from: upgrade.from.clone(),
+            to: upgrade.to.clone(),
+            emulate: upgrade.goal == Stage::Emulated,
+        })
     };
     let is_target = state.upgrade_target().is_some_and(|to| to.bundle == bundle);
-    let begin = match &state.upgrades.current {
+    let mut safety_backup = None;
+    // The node bundles follow the command that begins the upgrade, so a refused one records none.
+    let (mut commands, node_bundles) = match &state.upgrades.current {
         Some(upgrade) if is_target => {
-            if !request.node_bundle.is_empty() || !request.pool_bundles.is_empty() {
-                nodes::record(&member.cluster, actor, request, &upgrade.to).await?;
-            }
+            let node_bundles = if request.node_bundle.is_empty() && request.pool_bundles.is_empty()
+            {
+                Vec::new()
+            } else {
+                nodes::record(&member.cluster, request, &upgrade.to).await?
+            };
             progress.finished(CHECK, true).await;
-            resume(upgrade)
+            (vec![resume(upgrade)], node_bundles)
         }
         unfinished => {
             let plan = plan(agent, member, request).await?;
@@ -86,38 +91,39 @@ pub(crate) async fn apply(
                 return Ok(());
             }
             if let Some(upgrade) = unfinished {
-                nodes::record(&member.cluster, actor, request, &plan.to).await?;
-                replace_bundle(&member.cluster, actor, &plan.to).await?;
-                resume(upgrade)
+                let node_bundles = nodes::record(&member.cluster, request, &plan.to).await?;
+                let mut commands = replace_bundle(&member.cluster, &plan.to)?;
+                commands.push(resume(upgrade));
+                (commands, node_bundles)
             } else {
                 Box::pin(etcd::prepare(agent, member, &spec, &plan, &progress)).await?;
                 Box::pin(rehearsal::run(agent, member, &spec, &plan, &progress)).await?;
-                Box::pin(back_up(member, &spec, &progress)).await?;
-                nodes::record(&member.cluster, actor, request, &plan.to).await?;
-                UpgradeCommand::Begin {
+                // A backup that is dropped halfway would leave its parts in the targets.
+                let backup = Box::pin(back_up(member, &spec, &progress));
+                safety_backup = cancellation::preparing(backup).await?;
+                let node_bundles = nodes::record(&member.cluster, request, &plan.to).await?;
+                let begin = UpgradeCommand::Begin {
                     from: plan.from,
                     to: plan.to,
                     emulate: plan.emulate,
-                }
+                };
+                (vec![Command::Upgrade(begin)], node_bundles)
             }
         }
     };
-    follow(member, actor, begin, &bundle, &progress).await
+    commands.extend(node_bundles);
+    follow(member, actor, commands, safety_backup, &bundle, &progress).await
 }
 
-/// Begins an operation that completes the unfinished upgrade with another bundle.
-async fn replace_bundle(cluster: &Cluster, actor: &str, to: &Release) -> Result<(), AgentError> {
+/// The commands that begin an operation which completes the unfinished upgrade with another bundle.
+fn replace_bundle(cluster: &Cluster, to: &Release) -> Result<Vec<Command>, AgentError> {
     // The upgrade may have been resumed or completed during the checks.
     let state = cluster.state();
     refuse(&replacement::plan(&state, to).map_or_else(
         || vec!["the upgrade in progress has changed during the checks".to_owned()],
         |plan| plan.blockers,
     ))?;
-    for command in replacement::commands(&state, to) {
-        let proposed = cluster.propose(actor, command).await;
-        proposed.map_err(|r| r.with_context(CONTEXT))?;
-    }
-    Ok(())
+    Ok(replacement::commands(&state, to))
 }
 
 /// Returns to the old binaries.
@@ -137,7 +143,7 @@ pub(crate) async fn roll_back(
         progress.warn(CHECK, &warning).await;
     }
     let command = Command::Upgrade(UpgradeCommand::RollBack { why: String::new() });
-    let outcome = propose_and_follow(member, context, actor, command, &progress).await;
+    let outcome = propose_and_follow(member, context, actor, vec![command], &progress).await;
     // A rollback that the leader began ends as a failed upgrade.
     if upgrade.is_none() || member.cluster.state().upgrades.current.is_some() {
         outcome?;
@@ -218,7 +224,8 @@ pub(crate) async fn finalize(
         .upgrade_target()
         .unwrap_or_default()
         .bundle;
-    follow(member, actor, UpgradeCommand::Finalize, &bundle, &progress).await
+    let commands = vec![Command::Upgrade(UpgradeCommand::Finalize)];
+    follow(member, actor, commands, None, &bundle, &progress).await
 }
 
 fn refuse(blockers: &[String]) -> Result<(), AgentError> {
@@ -236,13 +243,20 @@ fn refuse(blockers: &[String]) -> Result<(), AgentError> {
 async fn follow(
     member: &Member,
     actor: &str,
-    command: UpgradeCommand,
+    commands: Vec<Command>,
+    safety_backup: Option<SafetyBackup<'_>>,
     bundle: &str,
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
     let before = member.cluster.state();
-    let outcome =
-        propose_and_follow(member, CONTEXT, actor, Command::Upgrade(command), progress).await;
+    let propose = Box::pin(member.cluster.propose_all(actor, commands));
+    // If another command has begun an upgrade meanwhile, this backup is not from before it.
+    let proposed = match safety_backup.filter(|_| before.upgrades.current.is_none()) {
+        Some(backup) => backup.keep_unless_refused(propose).await,
+        None => propose.await,
+    };
+    let id = proposed.map_err(|r| r.with_context(CONTEXT))?;
+    let outcome = follow_proposed(member, CONTEXT, id, &before, progress).await;
     let state = member.cluster.state();
     let rolled_back = |why: &str| {
         let advice =
@@ -284,76 +298,29 @@ async fn follow(
     Ok(())
 }
 
-async fn back_up(
-    member: &Member,
+/// Returns the local backup, if the cluster has no backup target.
+async fn back_up<'a>(
+    member: &'a Member,
     spec: &ValidSpec,
     progress: &Progress<'_>,
-) -> Result<(), AgentError> {
+) -> Result<Option<SafetyBackup<'a>>, AgentError> {
     let detail = ProgressText::default();
     let on_progress = |done: u64, total: u64| {
         drop(detail.send_replace(format!("{} of {} MiB", done >> 20, total >> 20)));
     };
     let take = async {
-        match &member.cluster.state().backups_under(spec) {
-            Some(backup) => Ok(full::store(
-                member,
-                backup,
-                &open_targets(&member.cluster, backup),
-                FullKind::Milestone,
-                &on_progress,
-            )
-            .await?
-            .warnings),
-            None => safety_backup(member, &on_progress).await,
-        }
+        let Some(backup) = &member.cluster.state().backups_under(spec) else {
+            let (local, warnings) = SafetyBackup::take(member, &on_progress).await?;
+            return Ok((Some(local), warnings));
+        };
+        let targets = open_targets(&member.cluster, backup);
+        let stored = full::store(member, backup, &targets, FullKind::Milestone, &on_progress);
+        stored.await.map(|stored| (None, stored.warnings))
     };
-    for warning in progress.during(BACKUP, &detail, Box::pin(take)).await? {
+    let (local, warnings) = progress.during(BACKUP, &detail, Box::pin(take)).await?;
+    for warning in warnings {
         progress.warn(BACKUP, &warning).await;
     }
     progress.finish(BACKUP).await;
-    Ok(())
-}
-
-/// Takes a local backup that replaces the previous upgrade's, and returns warnings.
-async fn safety_backup(
-    member: &Member,
-    on_progress: &(dyn Fn(u64, u64) + Send + Sync),
-) -> Result<Vec<String>, AgentError> {
-    let _guard = member.backup.full.lock().await;
-    let directory = member.cluster.config.data(SAFETY_BACKUP);
-    let (partial, path) = (directory.join("partial"), directory.join(SAFETY_FILE));
-    let failed = |error| host_error(create::CONTEXT, &error);
-    files::ensure_dir(&directory, Attributes::mode(0o700))
-        .await
-        .map_err(failed)?;
-    let written = async {
-        let failed = |error| io_error(create::CONTEXT, &partial, &error);
-        let file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&partial);
-        let taken = create::take(
-            member,
-            FullKind::Milestone,
-            None,
-            file.map_err(failed)?,
-            on_progress,
-        )
-        .await?;
-        blocking(move || taken.out.sync_all())
-            .await
-            .map_err(failed)?;
-        Ok(taken.warnings)
-    };
-    let mut warnings: Vec<String> = written
-        .await
-        .inspect_err(|_: &AgentError| drop(std::fs::remove_file(&partial)))?;
-    files::rename(&partial, &path).await.map_err(failed)?;
-    warnings.push(format!(
-        "the cluster has no backup target, so the backup is {}, unencrypted",
-        path.display()
-    ));
-    Ok(warnings)
+    Ok(local)
 }

@@ -53,6 +53,8 @@ pub struct Agent {
     pub operation: Mutex<()>,
     /// The addresses on which the metrics cannot be served.
     pub metrics_faults: watch::Sender<BTreeMap<IpAddr, Problem>>,
+    /// The calls that stream their progress, by ID. Each is told once whether its client cancels.
+    pub calls: std::sync::Mutex<BTreeMap<String, oneshot::Sender<bool>>>,
     member: watch::Sender<Option<Arc<Member>>>,
     start: mpsc::Sender<StartRequest>,
 }
@@ -78,6 +80,7 @@ impl Agent {
             shutting_down: AtomicBool::new(false),
             operation: Mutex::default(),
             metrics_faults: watch::Sender::default(),
+            calls: std::sync::Mutex::default(),
             member: watch::channel(None).0,
             start,
         })

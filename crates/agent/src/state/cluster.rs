@@ -171,6 +171,7 @@ impl Cluster {
     pub async fn propose(&self, actor: &str, command: Command) -> Result<u64, AgentError> {
         let context = "change the cluster's state";
         features::check(self, context, &command).await?;
+        super::cancellation::begin().await;
         // These commands are idempotent, so they can be retried if the response is lost along with the leader.
         let idempotent = matches!(
             command,
@@ -230,6 +231,29 @@ impl Cluster {
         decode_result(context, &answer)
     }
 
+    /// Proposes commands that belong together, and returns what a [`Command::Batch`] returns. See
+    /// [`ClusterState::entries_for`] for their order.
+    ///
+    /// # Errors
+    /// The state machine rejects one of them, or there is no quorum.
+    pub async fn propose_all(
+        &self,
+        actor: &str,
+        commands: Vec<Command>,
+    ) -> Result<u64, AgentError> {
+        let context = "change the cluster's state";
+        self.barrier_for(context).await?;
+        let entries = self.state().entries_for(commands);
+        let mut number = 0;
+        for entry in entries.map_err(|refused| AgentError::refused(context, refused))? {
+            match Box::pin(self.propose(actor, entry)).await? {
+                0 => {}
+                returned => number = returned,
+            }
+        }
+        Ok(number)
+    }
+
     /// Like `propose`, but without forwarding or retries.
     ///
     /// # Errors
@@ -237,6 +261,7 @@ impl Cluster {
     pub async fn propose_here(&self, actor: &str, command: Command) -> Result<u64, AgentError> {
         let context = "change the cluster's state";
         features::check(self, context, &command).await?;
+        super::cancellation::begin().await;
         let bytes = entry::encode(&Entry {
             actor: actor.to_owned(),
             at_ms: time::wall_ms(),

@@ -6,7 +6,10 @@ use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind, RestoreStep, StepState};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ComponentState;
-use khactl_model::state::{EtcdStage, Host, STOP};
+use khactl_model::state::{
+    ABORTED, EtcdStage, GENERATION, Host, PENDING_READ_KEYS, STOP, SealedSecret,
+};
+use std::collections::BTreeMap;
 
 use super::health::is_crash_looping;
 use super::{Journal, Run, StepDef, Table, record};
@@ -16,7 +19,11 @@ use crate::effect::Effect;
 
 /// The parameter with the size of the restored database.
 pub const BYTES: &str = "bytes";
+/// The parameter of a restore whose data needs the keys in [`PENDING_READ_KEYS`].
+const NEEDS_KEYS: &str = "needs-keys";
 
+/// Allows for a leader election between the entries of [`begin_restore`].
+const KEYS_MAX_MS: u64 = 60_000;
 /// The API is down meanwhile, so the host with the data is not awaited for longer than a quick reboot.
 const SILENT_MAX_MS: u64 = 120_000;
 /// A step before the commit fails when it has made no progress for so long, plus the time for the database's size.
@@ -36,6 +43,9 @@ pub(super) static TABLE: Table = Table {
     way_out: "before the commit, `khactl operation abort ID` puts the previous data back, and after it another `khactl backup restore` replaces this one",
     steps: &[
         StepDef::new("present", present)
+            .reversible()
+            .journal(Journal::Never),
+        StepDef::new("keys", keys)
             .reversible()
             .journal(Journal::Never),
         StepDef::new("nodes", |cx, _| super::fencing::controllers_can_stop(cx))
@@ -61,6 +71,31 @@ pub(super) static TABLE: Table = Table {
         StepDef::new("kube-apiserver", serving),
     ],
 };
+
+/// The commands that begin a restore, for `ClusterState::entries_for`. `superseded` is a committed
+/// restore that ends for it. `keys` has no sealed content if the cluster can read the data already.
+pub fn begin_restore(
+    host_name: &str,
+    mut params: BTreeMap<String, String>,
+    superseded: Option<u64>,
+    mut keys: SealedSecret,
+    note: Option<Command>,
+) -> Vec<Command> {
+    PENDING_READ_KEYS.clone_into(&mut keys.name);
+    if !keys.sealed.is_empty() {
+        keys.public_pem = params.get(GENERATION).cloned().unwrap_or_default();
+        params.insert(NEEDS_KEYS.to_owned(), "yes".to_owned());
+    }
+    let why = || "by a newer restore".to_owned();
+    let end = superseded.map(|id| record(id, ABORTED, StepState::Failed, why()));
+    let begin = Command::BeginOperation {
+        kind: OperationKind::Restore,
+        host_name: host_name.to_owned(),
+        params,
+    };
+    let commands = [end, Some(begin), Some(Command::SetSecret(keys)), note];
+    commands.into_iter().flatten().collect()
+}
 
 /// Puts the earlier data back after a restore that has ended between its switch and its commit.
 pub(super) fn roll_back(cx: &ClusterCx<'_>) -> Option<Step> {
@@ -99,6 +134,28 @@ fn present(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
         )),
         Some(host) if cx.report(host.id).is_none() => Step::Wait(cx.not_reporting(host), None),
         Some(_) => Step::Passed,
+    }
+}
+
+/// Where the keys are an entry of their own, the agent can stop before it has stored them.
+fn keys(cx: &ClusterCx<'_>, _: &Run<'_>) -> Step {
+    let Some((_, restore)) = cx.state.uncommitted_restore() else {
+        return Step::Passed;
+    };
+    let stored = cx.state.secrets.get(PENDING_READ_KEYS);
+    if !restore.params.contains_key(NEEDS_KEYS)
+        || stored.map(|keys| &keys.public_pem) == restore.params.get(GENERATION)
+    {
+        return Step::Passed;
+    }
+    let why = format!(
+        "{} has not stored the backup's encryption keys",
+        restore.host_name
+    );
+    if cx.wall_ms.abs_diff(restore.started_at_ms) > KEYS_MAX_MS {
+        Step::Fail(why)
+    } else {
+        Step::Wait(why, None)
     }
 }
 

@@ -4,7 +4,10 @@ use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver};
 use khactl_model::etcd::{EtcdAlarm, EtcdHealth, NOSPACE};
 use khactl_model::facts::{ComponentState, CrashFact, Facts, HostReport, UnexpectedExits};
-use khactl_model::state::{EtcdStage, GENERATION, Operation, OperationState};
+use khactl_model::state::{
+    BATCH_LEVEL, EtcdStage, GENERATION, Operation, OperationState, PENDING_READ_KEYS, READ_KEYS,
+    SealedSecret,
+};
 use khactl_model::status::{ClusterStatus, ComponentStatus, EtcdStatus, HostStatus};
 use khactl_plan::ClusterCx;
 use khactl_plan::maintenance::backup::host_advisories;
@@ -12,7 +15,7 @@ use khactl_plan::maintenance::backup::restore::{
     ARCHIVE, Admission, BYTES, ENDPOINT, POINT, REPLACED, RESTORED, SIGNER, SOURCE, admit,
     check_disks, is_unserved_copy, remaining, summary,
 };
-use khactl_plan::operation::{RestartVerdict, abort, check_defrag};
+use khactl_plan::operation::{RestartVerdict, abort, begin_restore, check_defrag, how_to_go_on};
 use std::collections::BTreeMap;
 
 use crate::fake::{FakeCluster, WALL_S, healthy_etcd, parse, plan_as_new_leader};
@@ -291,7 +294,8 @@ fn only_copies_of_a_restore_that_was_rolled_back_are_deleted() {
     run(&mut committed, 200, |report, _| {
         crash(report, KubeApiserver);
     });
-    committed.propose(khactl_plan::operation::supersede_restore(id));
+    let superseding = begin_restore("cp1", params(&[]), Some(id), keys(""), None);
+    committed.propose(superseding[0].clone());
     assert_eq!(deleted(&committed, 7), [false; 3]);
 
     cluster.propose(abort(&cluster.state, id, "test"));
@@ -299,6 +303,96 @@ fn only_copies_of_a_restore_that_was_rolled_back_are_deleted() {
     assert_eq!(deleted(&cluster, 0), [false; 3]);
     cluster.state.hosts.get_mut("cp1").unwrap().etcd.alone = true;
     assert_eq!(deleted(&cluster, 7), [false, false, true], "a recovery");
+}
+
+fn keys(content: &str) -> SealedSecret {
+    SealedSecret {
+        name: READ_KEYS.to_owned(),
+        sealed: content.into(),
+        public_pem: String::new(),
+    }
+}
+
+/// The log entries of a restore from `host`, with a note that has the host's name.
+fn entries(cluster: &FakeCluster, host: &str, generation: &str, content: &str) -> Vec<Command> {
+    let note = Command::SetSecret(SealedSecret {
+        name: "note/test".to_owned(),
+        ..keys(host)
+    });
+    let params = params(&[(GENERATION, generation)]);
+    let commands = begin_restore(host, params, None, keys(content), Some(note));
+    cluster.state.entries_for(commands).unwrap()
+}
+
+#[test]
+fn the_loser_of_two_restores_changes_nothing_in_any_order_of_their_entries() {
+    for level in [BATCH_LEVEL - 1, BATCH_LEVEL] {
+        // Each bit says whose entry is next.
+        for order in 0..64_usize {
+            let mut cluster = FakeCluster::at_level(level, 3);
+            let mut alone = cluster.clone();
+            let both = [
+                entries(&cluster, "cp1", "7", "old key"),
+                entries(&cluster, "cp2", "8", ""),
+            ];
+            let mut left = both.clone();
+            for whose in (0..6).map(|bit| (order >> bit) & 1).chain([0, 1].repeat(3)) {
+                let own = &mut left[whose];
+                if !own.is_empty() && cluster.try_propose(own.remove(0)).is_err() {
+                    own.clear();
+                }
+            }
+            for entry in both[order & 1].clone() {
+                alone.propose(entry);
+            }
+            alone.state.audit.clone_from(&cluster.state.audit);
+            assert_eq!(cluster.state, alone.state, "level {level}, {order:06b}");
+        }
+    }
+}
+
+#[test]
+fn a_change_whose_last_command_is_refused_leaves_nothing() {
+    let mut cluster = restoring(100);
+    let refused = Command::AbortRemoval { operation: 99 };
+    let commands = vec![Command::SetSecret(keys("a")), refused];
+    assert!(cluster.state.entries_for(commands.clone()).is_err());
+    cluster.raise_level(BATCH_LEVEL);
+    let mut before = cluster.state.clone();
+    assert!(cluster.try_propose(Command::Batch(commands)).is_err());
+    before.audit.clone_from(&cluster.state.audit);
+    assert_eq!(cluster.state, before);
+}
+
+#[test]
+fn a_restore_stops_nothing_without_its_own_keys() {
+    for (count, outcome) in [(1, OperationState::Failed), (3, OperationState::Done)] {
+        let mut cluster = FakeCluster::at_level(BATCH_LEVEL - 1, 3);
+        cluster.propose(Command::SetSecret(SealedSecret {
+            name: PENDING_READ_KEYS.to_owned(),
+            ..keys("of an aborted restore")
+        }));
+        for entry in entries(&cluster, "cp2", "7", "own").into_iter().take(count) {
+            cluster.propose(entry);
+        }
+        run(&mut cluster, 200, |_, _| ());
+        let (record, is_done) = (restore(&cluster).1, outcome == OperationState::Done);
+        assert_eq!(
+            (record.state, record.step_began("stop")),
+            (outcome, is_done)
+        );
+        let read_keys = cluster.state.secrets.get(READ_KEYS);
+        assert_eq!(read_keys.is_some_and(|it| it.sealed == b"own"), is_done);
+    }
+}
+
+#[test]
+fn an_interrupted_command_offers_the_abort_only_until_the_commit() {
+    let mut cluster = restoring(100);
+    let id = restore(&cluster).0;
+    assert!(how_to_go_on(&cluster.state, id).contains(&format!("khactl operation abort {id}")));
+    run(&mut cluster, 200, |report, _| crash(report, KubeApiserver));
+    assert!(how_to_go_on(&cluster.state, id).ends_with("cannot be aborted"));
 }
 
 fn host(name: &str, state: &str, free_mib: Option<u64>) -> HostStatus {

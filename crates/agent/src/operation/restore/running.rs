@@ -5,12 +5,13 @@ mod input;
 use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::{GENERATION, Key, OperationState, PENDING_READ_KEYS, READ_KEYS, STOP};
+use khactl_model::state::{GENERATION, Key, OperationState, READ_KEYS, STOP, SealedSecret};
 use khactl_plan::maintenance::backup::restore::{
     self, ARCHIVE, Admission, BYTES, ENDPOINT, POINT, REPLACED, RESTORED, SIGNER, SOURCE,
 };
 use khactl_plan::nodes::fencing::restore::forecast::Prospect;
 use khactl_plan::nodes::fencing::restore::{StoredPods, is_pruned};
+use khactl_plan::operation::begin_restore;
 use khactl_plan::spec::encryption::{self, storage_prefix};
 use khactl_plan::spec::features::requirement;
 use khactl_proto::v1;
@@ -23,6 +24,7 @@ use super::{CONTEXT, VERIFY, access, point_text, signer_digits, unconfirmed};
 use crate::backup::etcd_data::{self, replaced};
 use crate::backup::source::other_cluster;
 use crate::backup::{cluster_etcd, contents, create, managed_spec};
+use crate::config::Config;
 use crate::error::AgentError;
 use crate::operation::follow::Follower;
 use crate::operation::progress::Progress;
@@ -31,6 +33,7 @@ use crate::operation::seed::Prepared;
 use crate::operation::{LOG_TIMEOUT, applied, pod_forecast};
 use crate::pki::{issue, notes};
 use crate::state::agent::Agent;
+use crate::state::cancellation;
 use crate::state::cluster::Cluster;
 use crate::state::features;
 use crate::state::member::Member;
@@ -144,17 +147,12 @@ async fn begin(
     progress: &Progress<'_>,
 ) -> Result<u64, AgentError> {
     let host_name = &member.cluster.record.host_name;
-    let command = |params| Command::BeginOperation {
+    let any_restore = Command::BeginOperation {
         kind: OperationKind::Restore,
         host_name: host_name.clone(),
-        params,
+        params: Params::new(),
     };
-    features::require(
-        &member.cluster,
-        CONTEXT,
-        requirement(&command(Params::new())),
-    )
-    .await?;
+    features::require(&member.cluster, CONTEXT, requirement(&any_restore)).await?;
     let spec = managed_spec(CONTEXT, &member.cluster.state())?;
     create::require_control_plane(CONTEXT, &member.cluster)?;
     let mut input = input::load(agent, &member.cluster, &spec, request, progress).await?;
@@ -199,7 +197,9 @@ async fn begin(
         )));
     }
     let generation = etcd_data::new_generation();
-    etcd_data::stage(&agent.config, &data.rebuilt.member, generation).await?;
+    let mut staged = Staged(&agent.config, Some(generation));
+    let stage = etcd_data::stage(&agent.config, &data.rebuilt.member, generation);
+    cancellation::preparing(Box::pin(stage)).await?;
     params.extend([
         (GENERATION.to_owned(), generation.to_string()),
         (BYTES.to_owned(), data.rebuilt.bytes.to_string()),
@@ -212,44 +212,58 @@ async fn begin(
             .map(|signer| (SIGNER.to_owned(), signer_digits(&signer))),
     );
     params.extend(previous().map(|path| (REPLACED.to_owned(), path)));
-    let begun = async {
-        access::refuse_outdated(&member.cluster, &spec, tokens.as_ref()).await?;
-        member.cluster.barrier().await?;
-        match admit(&member.cluster, &params)? {
-            // Another host has begun the same restore meanwhile.
-            Admission::Follow(id) => {
-                etcd_data::unstage(&agent.config, generation);
-                return Ok(id);
-            }
-            Admission::Supersede(id) => {
-                member
-                    .cluster
-                    .propose(actor, khactl_plan::operation::supersede_restore(id))
-                    .await?;
-            }
-            _ => {}
-        }
-        if let Some(cutoffs) = &input.cutoffs {
-            member
-                .cluster
-                .propose(actor, notes::entry(&member.cluster, cutoffs)?)
-                .await?;
-        }
-        member.cluster.propose(actor, read_keys).await?;
-        member.cluster.propose(actor, command(params)).await
+    access::refuse_outdated(&member.cluster, &spec, tokens.as_ref()).await?;
+    member.cluster.barrier_for(CONTEXT).await?;
+    let superseded = match admit(&member.cluster, &params)? {
+        // Another host has begun the same restore meanwhile.
+        Admission::Follow(id) => return Ok(id),
+        Admission::Supersede(id) => Some(id),
+        _ => None,
     };
-    let id = begun.await.map_err(|error| {
-        // Where the outcome is unknown, the operation may have begun and need the data.
-        if error.kind == tonic::Code::FailedPrecondition {
-            etcd_data::unstage(&agent.config, generation);
-        }
-        error.with_context(CONTEXT)
-    })?;
+    let note = input.cutoffs.map(|it| notes::entry(&member.cluster, &it));
+    let commands = begin_restore(host_name, params, superseded, read_keys, note.transpose()?);
+    let id = Box::pin(staged.propose(&member.cluster, actor, commands)).await?;
     applied(&member.cluster, CONTEXT, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&id)
     })
     .await?;
     Ok(id)
+}
+
+/// The generation of staged data, which is deleted on drop unless an operation may need it.
+struct Staged<'a>(&'a Config, Option<u64>);
+
+impl Staged<'_> {
+    async fn propose(
+        &mut self,
+        cluster: &Cluster,
+        actor: &str,
+        commands: Vec<Command>,
+    ) -> Result<u64, AgentError> {
+        cancellation::begin().await;
+        let generation = self.1.take();
+        let error = match cluster.propose_all(actor, commands).await {
+            Ok(id) => return Ok(id),
+            Err(error) => error.with_context(CONTEXT),
+        };
+        // Where the outcome is unknown, the operation may have begun. Below the level of batches,
+        // the refusal may also be that of an entry after its beginning.
+        if error.kind == tonic::Code::FailedPrecondition && cluster.barrier().await.is_ok() {
+            let state = cluster.state();
+            let running = state.running(OperationKind::Restore);
+            let in_use = running.and_then(|(_, it)| it.params.get(GENERATION)?.parse().ok());
+            self.1 = generation.filter(|_| generation != in_use);
+        }
+        Err(error)
+    }
+}
+
+impl Drop for Staged<'_> {
+    fn drop(&mut self) {
+        if let Some(generation) = self.1 {
+            etcd_data::unstage(self.0, generation);
+        }
+    }
 }
 
 /// Checks that the other hosts have disk space for a database of that size. Returns the hosts that cannot be checked.
@@ -267,9 +281,13 @@ async fn require_disk_space(member: &Member, bytes: u64) -> Result<Vec<String>, 
     ))
 }
 
-/// The command that stores the restored data's encryption keys until the commit, or an empty secret if the cluster has them all. They
+/// The restored data's encryption keys, which are stored until the commit, or an empty secret if the cluster has them all. They
 /// replace the read keys of an earlier restore, which stay with the data that is set aside.
-fn read_keys(cluster: &Cluster, spec: &ValidSpec, restored: &[u8]) -> Result<Command, AgentError> {
+fn read_keys(
+    cluster: &Cluster,
+    spec: &ValidSpec,
+    restored: &[u8],
+) -> Result<SealedSecret, AgentError> {
     let named = spec
         .control_plane
         .api_server
@@ -288,11 +306,10 @@ fn read_keys(cluster: &Cluster, spec: &ValidSpec, restored: &[u8]) -> Result<Com
         READ_KEYS,
         restored,
     )?;
-    PENDING_READ_KEYS.clone_into(&mut secret.name);
     if !contents::add_read_keys(&live, restored)?.1 && !rotates {
         secret.sealed.clear();
     }
-    Ok(Command::SetSecret(secret))
+    Ok(secret)
 }
 
 /// Needed because the operation completes as soon as one API server is ready.

@@ -2,6 +2,7 @@
 
 use khactl_bundle::node::{DEFAULT_CNI_PLUGINS, DEFAULT_CONTAINERD, DEFAULT_RUNC};
 use khactl_host::bundle::host_arch;
+use khactl_model::command::Command;
 use khactl_model::command::OperationKind::{NodeRollout, Upgrade};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, OperationState, Release, TurnCommand};
@@ -166,30 +167,25 @@ pub(super) async fn extend(
     Ok(chosen)
 }
 
-/// Records the node bundles of the upgrade, which the other members then fetch.
+/// The commands that record the node bundles of the upgrade, which the other members then fetch.
 pub(super) async fn record(
     cluster: &Cluster,
-    actor: &str,
     request: &v1::UpgradeRequest,
     to: &Release,
-) -> Result<(), AgentError> {
-    Box::pin(pools::record(cluster, actor, request, to)).await?;
+) -> Result<Vec<Command>, AgentError> {
+    let mut commands = Vec::from_iter(Box::pin(pools::record(cluster, request, to)).await?);
     let state = cluster.state();
     let directory = choose(&state, request, to)
         .await?
         .filter(|chosen| Some(chosen) != present(&state).as_ref());
     if directory == state.nodes.next_bundle {
-        return Ok(());
+        return Ok(commands);
     }
     if let Some(directory) = &directory {
         bundle::nodes::check(directory, &to.kubernetes, Some(host_arch())).await?;
     }
-    let proposed = cluster
-        .propose(actor, TurnCommand::SetNextBundle { directory }.into())
-        .await;
-    proposed
-        .map(drop)
-        .map_err(|error| error.with_context(CONTEXT))
+    commands.push(TurnCommand::SetNextBundle { directory }.into());
+    Ok(commands)
 }
 
 /// Follows the rollout that a concluded upgrade causes, and returns what the operator has left to do.

@@ -2,6 +2,7 @@
 
 use khactl_errors::codes;
 use khactl_host::bundle::host_arch;
+use khactl_model::command::Command;
 use khactl_model::state::{ClusterState, PoolCommand, Release};
 use khactl_model::upgrade_plan::{PlannedStep, UpgradePlan};
 use khactl_proto::v1;
@@ -115,13 +116,12 @@ pub(super) async fn extend(
     Ok(())
 }
 
-/// Records the pools' bundles of the upgrade, which the other members then fetch.
+/// The command that records the pools' bundles of the upgrade, which the other members then fetch.
 pub(super) async fn record(
     cluster: &Cluster,
-    actor: &str,
     request: &v1::UpgradeRequest,
     to: &Release,
-) -> Result<(), AgentError> {
+) -> Result<Option<Command>, AgentError> {
     let (state, mut directories) = (cluster.state(), BTreeMap::new());
     for choice in choose(&state, request, to).await? {
         if let Some(directory) = choice.next.filter(|next| *next != choice.present) {
@@ -129,12 +129,6 @@ pub(super) async fn record(
             directories.insert(choice.pool, directory);
         }
     }
-    if directories == state.nodes.pools.next_bundles {
-        return Ok(());
-    }
-    let command = PoolCommand::SetNextBundles { directories };
-    let proposed = cluster.propose(actor, command.into()).await;
-    proposed
-        .map(drop)
-        .map_err(|error| error.with_context(CONTEXT))
+    let changes = directories != state.nodes.pools.next_bundles;
+    Ok(changes.then(|| PoolCommand::SetNextBundles { directories }.into()))
 }
