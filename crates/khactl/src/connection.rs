@@ -15,6 +15,7 @@ use hyper_util::rt::TokioIo;
 use khactl_errors::{chain, codes};
 use khactl_proto::v1::admin_client::AdminClient;
 use khactl_proto::v1::backups_client::BackupsClient;
+use khactl_proto::v1::calls_client::CallsClient;
 use khactl_proto::v1::hosts_client::HostsClient;
 use khactl_proto::v1::keys_client::KeysClient;
 use khactl_proto::v1::maintenance_client::MaintenanceClient;
@@ -129,6 +130,10 @@ impl Agent {
 
     pub(crate) async fn backups(&self) -> Result<BackupsClient<Channel>, Failure> {
         Ok(BackupsClient::new(self.channel().await?).max_decoding_message_size(ANSWER_BYTES_MAX))
+    }
+
+    pub(crate) async fn calls(&self) -> Result<CallsClient<Channel>, Failure> {
+        Ok(CallsClient::new(self.channel().await?))
     }
 
     pub(crate) async fn maintenance(&self) -> Result<MaintenanceClient<Channel>, Failure> {

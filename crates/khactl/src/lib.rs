@@ -10,6 +10,7 @@ mod connection;
 mod contexts;
 mod failure;
 mod identity;
+mod interruption;
 mod output;
 mod printable;
 mod progress;

@@ -7,7 +7,7 @@ use khactl_model::status::OperationStatus;
 use khactl_tests::availability::{Client, Load};
 use khactl_tests::{Availability, Cluster, LONG, MayFail, SOON, SPEC, Writer, until};
 
-use crate::{repair, sizes};
+use crate::{repair, restore_in_place, sizes};
 
 const HOSTS: usize = 3;
 
@@ -16,6 +16,7 @@ fn restarts_and_rollouts_are_finished_by_another_leader_and_damaged_hosts_are_re
     let cluster = Cluster::boot("e2erestart", HOSTS);
     sizes::one_host_is_a_cluster(&cluster);
     a_single_host_asks_first(&cluster);
+    restore_in_place::an_interrupted_restore_is_canceled(&cluster);
     sizes::a_second_host_is_warned_about(&cluster);
     cluster.join("cp3", "cp1", &cluster.token("cp1", &[])).ok();
     cluster.await_ready(HOSTS);

@@ -27,6 +27,37 @@ fn way_back(printed: &str) -> &str {
     rest.split('`').next().unwrap()
 }
 
+/// Restores on cp1, and sends the command a signal at `step`. Returns its output and its status.
+fn interrupt(cluster: &Cluster, source: &str, step: &str, signal: &str) -> String {
+    let script = format!(
+        "out=$(mktemp); khactl backup restore {source} --yes >$out 2>&1 & \
+         until grep -qE '{step}: started|^error' $out; do sleep 0.01; done; \
+         kill -{signal} $!; wait $! || echo status $? >>$out; cat $out"
+    );
+    cluster.sh("cp1", &script)
+}
+
+/// A restore whose command ends before the operation is in the journal changes nothing.
+pub(crate) fn an_interrupted_restore_is_canceled(cluster: &Cluster) {
+    cluster.step("a restore is interrupted, and another loses its client");
+    let source = archive(cluster, "interrupted");
+    let traces = || {
+        let restores = "khactl operation list | grep -c restore || true";
+        cluster.sh("cp1", &format!("{restores}; ls {ETCD_DATA}"))
+    };
+    let before = traces();
+    let printed = interrupt(cluster, &source, "verify", "TERM");
+    assert!(
+        printed.contains("nothing was changed (KHA0918)") && printed.contains("status 143"),
+        "{printed}"
+    );
+    interrupt(cluster, &source, "verify", "KILL");
+    // This waits for the lock of the earlier commands, and would follow their operation.
+    let unconfirmed = cluster.khactl("cp1", &["backup", "restore", &source]);
+    unconfirmed.refused_with("KHA2520");
+    assert_eq!(traces(), before);
+}
+
 #[test]
 fn long_replaced_data_survives_further_restores_and_comes_back_with_its_keys() {
     let cluster = Cluster::boot("goback", 1);
@@ -133,6 +164,11 @@ fn long_a_restore_checks_every_disk_rolls_back_a_stall_and_ends_beside_a_broken_
     assert!(stalled.shows(LONG, |line| line.contains("members: started")));
     let rerun = cluster.khactl("cp1", &["backup", "restore", &other, "--yes"]);
     rerun.refused_with("KHA2352");
+    let printed = interrupt(&cluster, &source, "members", "TERM");
+    assert!(
+        printed.contains("KHA0919") && printed.contains("khactl operation abort"),
+        "{printed}"
+    );
     let failed = stalled.wait(2 * LONG);
     assert!(failed.stderr.contains("made no progress"), "{failed}");
     cluster.sh("cp1", "nft delete table inet stall");

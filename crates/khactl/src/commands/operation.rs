@@ -1,24 +1,33 @@
 //! Follows the progress of an operation, such as `init` or `join`, until it is done.
 
 use std::cell::RefCell;
-use std::pin::pin;
 use std::time::Duration;
 
 use khactl_errors::codes;
 use khactl_lab::measure::now_us;
-use khactl_proto::STEP_TIMEOUT;
-use khactl_proto::v1::Progress;
 use khactl_proto::v1::progress::State;
+use khactl_proto::v1::{LeaveCallRequest, Progress};
+use khactl_proto::{CALL_HEADER, STEP_TIMEOUT};
+use tokio::sync::oneshot;
 use tonic::{Response, Status, Streaming};
 
 use crate::connection::Agent;
 use crate::failure::{Exit, Failure};
+use crate::interruption::Interruption;
 use crate::output::{Output, line};
 use crate::progress::Steps;
 use crate::refusal::failure;
 use crate::timespan;
 
+/// How long a command that stops following waits for the agent. It is longer than the agent takes.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+const UNCONFIRMED: &str = "the operation continues if it has begun, and is canceled otherwise; \
+                           see `khactl operation list`";
+
 /// Shows the progress of `operation` until it is done; `answer` is the call that starts it.
+///
+/// After a signal, this does not return: it has the agent cancel the work unless it has begun,
+/// prints the outcome, and lets the signal end the process.
 pub(super) async fn follow(
     operation: &'static str,
     agent: &Agent,
@@ -40,9 +49,14 @@ pub(super) async fn follow_until(
 ) -> Result<(), Failure> {
     let now = || Duration::from_micros(now_us());
     let wait = RefCell::new(Wait::new(now()));
-    let following = async {
+    let mut interruption = Interruption::catch()?;
+    let (identify, call) = oneshot::channel();
+    let mut following = Box::pin(async {
         let refused = |status: Status| failure(agent, operation, &status);
-        let mut stream = answer.await.map_err(refused)?.into_inner();
+        let response = answer.await.map_err(refused)?;
+        let id = response.metadata().get(CALL_HEADER);
+        let _ = identify.send(id.and_then(|id| id.to_str().ok()).map(str::to_owned));
+        let mut stream = response.into_inner();
         let mut steps = Steps::new(operation, output.is_live(), now);
         let mut output_open = true;
         while let Some(progress) = stream.message().await.map_err(refused)? {
@@ -71,17 +85,86 @@ pub(super) async fn follow_until(
             "the agent stopped before the operation finished",
             format!("rerun the same {operation} command to resume"),
         ))
-    };
-    let mut following = pin!(following);
+    });
     loop {
         let left = timeout.saturating_sub(now().saturating_sub(wait.borrow().advanced_at));
         if left.is_zero() {
-            return Err(wait.borrow().failure(operation, timeout, now()));
+            break;
         }
-        if let Ok(outcome) = tokio::time::timeout(left, &mut following).await {
-            return outcome;
+        tokio::select! {
+            biased;
+            () = interruption.next() => {
+                let outcome = cancel(operation, agent, call, following, &mut interruption).await;
+                return outcome.inspect_err(|failure| crate::failure::print(failure, output.format));
+            }
+            outcome = &mut following => return outcome,
+            () = tokio::time::sleep(left) => {}
         }
     }
+    let mut timed_out = wait.borrow().failure(operation, timeout, now());
+    let detach = Box::pin(tokio::time::timeout(
+        LEAVE_TIMEOUT,
+        leave(agent, call, false),
+    ));
+    tokio::select! {
+        outcome = following => return outcome,
+        told = detach => if !matches!(told, Ok(Ok(_))) {
+            UNCONFIRMED.clone_into(&mut timed_out.advice);
+        },
+    }
+    Err(timed_out)
+}
+
+/// Asks the agent to cancel the call, and returns the outcome with which the agent ends its stream.
+async fn cancel(
+    operation: &str,
+    agent: &Agent,
+    call: oneshot::Receiver<Option<String>>,
+    following: impl Future<Output = Result<(), Failure>>,
+    interruption: &mut Interruption,
+) -> Result<(), Failure> {
+    let interrupted = |what: &str, advice: &str| {
+        let cause = format!("the command was interrupted, {what}");
+        Failure::new(codes::COMMAND_CONTINUES, operation, cause, advice)
+    };
+    let unconfirmed = || interrupted("and the agent has not confirmed that", UNCONFIRMED);
+    let ask = async {
+        match leave(agent, call, true).await {
+            Ok(true) => std::future::pending().await,
+            Ok(false) => interrupted(
+                "but the agent continues its work",
+                "it cannot be canceled; `khactl status` shows its progress",
+            ),
+            Err(_) => unconfirmed(),
+        }
+    };
+    let outcome = tokio::select! {
+        biased;
+        outcome = following => outcome,
+        failure = Box::pin(ask) => Err(failure),
+        () = interruption.next() => Err(unconfirmed()),
+        () = tokio::time::sleep(LEAVE_TIMEOUT) => Err(unconfirmed()),
+    };
+    outcome.map_err(|failure| match failure.code.as_str() {
+        codes::COMMAND_CANCELED | codes::COMMAND_CONTINUES => failure.with_context(operation),
+        _ => failure,
+    })
+}
+
+/// Tells the agent whether to cancel the call. Returns false if the agent cancels no calls, as
+/// khanode does not.
+async fn leave(
+    agent: &Agent,
+    call: oneshot::Receiver<Option<String>>,
+    cancel: bool,
+) -> Result<bool, Failure> {
+    let Ok(Some(call)) = call.await else {
+        return Ok(false);
+    };
+    let request = LeaveCallRequest { call, cancel };
+    let answer = agent.calls().await?.leave(request).await;
+    answer.map_err(|status| failure(agent, "leave the operation", &status))?;
+    Ok(true)
 }
 
 /// What a command is waiting for, and since when.
