@@ -10,7 +10,7 @@ use khactl_plan::maintenance::backup::restore::{
     self, ARCHIVE, Admission, BYTES, ENDPOINT, POINT, REPLACED, RESTORED, SIGNER, SOURCE,
 };
 use khactl_plan::nodes::fencing::restore::forecast::Prospect;
-use khactl_plan::nodes::fencing::restore::{StoredPods, is_pruned};
+use khactl_plan::nodes::fencing::restore::{StoredPods, forecast, is_pruned};
 use khactl_plan::operation::begin_restore;
 use khactl_plan::spec::encryption::{self, storage_prefix};
 use khactl_plan::spec::features::requirement;
@@ -187,6 +187,8 @@ async fn begin(
             progress,
         ))
         .await;
+    } else if let Some(text) = forecast::unprotected(&data.rebuilt.pods, |_| false) {
+        progress.warn("prepare", &text).await;
     }
     let previous = || replaced::next_path(&agent.config).map(|path| path.display().to_string());
     if !request.confirmed {
