@@ -246,7 +246,10 @@ pub(crate) fn open_directory(
 /// The space that backups leave to this host's etcd and kubelet.
 pub(super) fn reserve(cluster: &Cluster) -> Reserve {
     let spec = cluster.state().readable_spec();
+    let with_nodes = spec.as_ref().filter(|spec| spec.nodes.is_some());
+    let node = with_nodes.map(|spec| khactl_plan::nodes::config(spec, "", ""));
     Reserve {
+        kubelet_flags: node.map(|node| node.kubelet_args).unwrap_or_default(),
         etcd_directory: cluster.config.data("etcd"),
         quota_bytes: spec.map_or(0, |spec| etcd_quota_bytes(&spec)),
         // khanode's kubelet, or else kubeadm's.

@@ -24,6 +24,7 @@ fn reserve(host: &Path, quota_bytes: u64) -> Reserve {
         etcd_directory: host.join("etcd"),
         quota_bytes,
         kubelet_files: vec![host.join("absent.yaml"), host.join("kubelet.yaml")],
+        kubelet_flags: Vec::new(),
     }
 }
 
@@ -163,6 +164,9 @@ async fn the_reserve_is_clear_of_the_kubelets_thresholds_for_bytes_and_inodes() 
     configure("kind: KubeletConfiguration");
     let (bytes, files) = (15 * GIB + 512 * MIB, 60_000);
     assert_eq!(kept(), Usage { bytes, files });
+    let mut flagged = reserve(host.path(), 0);
+    flagged.kubelet_flags = vec!["--eviction-hard=nodefs.available<30Gi".to_owned()];
+    assert_eq!(flagged.eviction(disk(100 * GIB, 0)).bytes, 30 * GIB);
 
     configure("evictionHard: {nodefs.available: 0%, imagefs.available: 0%, nodefs.inodesFree: 1T}");
     let stored = put(&target(host.path(), None), &path(), b"").await;

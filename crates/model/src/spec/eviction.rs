@@ -1,6 +1,6 @@
 //! How little disk space, and how few inodes, make a kubelet evict Pods.
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::units::quantity;
 
@@ -16,6 +16,31 @@ impl EvictionThresholds {
     /// The thresholds in a kubelet's configuration file; the defaults if it is not YAML.
     pub fn parse(text: &str) -> Self {
         Self(serde_saphyr::from_str(text).unwrap_or_default())
+    }
+
+    /// Applies the kubelet's flags. One such as `--eviction-hard=nodefs.available<5%,...` replaces
+    /// the whole setting.
+    #[must_use]
+    pub fn with_flags(self, flags: &[String]) -> Self {
+        let mut settings = self.0.as_object().cloned().unwrap_or_default();
+        for (field, prefix) in [
+            ("evictionHard", "--eviction-hard="),
+            ("evictionSoft", "--eviction-soft="),
+        ] {
+            let values = flags.iter().filter_map(|flag| flag.strip_prefix(prefix));
+            let pairs = values.clone().flat_map(|value| value.split(','));
+            let pairs = pairs.filter_map(|pair| pair.split_once('<'));
+            if values.count() > 0 {
+                let pairs = pairs.map(|(signal, amount)| (signal.trim(), amount.trim()));
+                settings.insert(field.to_owned(), pairs.collect());
+            }
+        }
+        Self(settings.into())
+    }
+
+    /// `evictionHard` or `evictionSoft`, if it is set.
+    pub fn setting(&self, field: &str) -> Option<&Map<String, Value>> {
+        self.0[field].as_object()
     }
 
     /// The free bytes below which Pods may be evicted from a file system of that size.

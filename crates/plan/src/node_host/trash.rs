@@ -9,7 +9,7 @@ use khactl_model::automation::{Action, ActionGate, Permit, Policy, kind};
 use khactl_model::nodes::trash::KEEP_MS;
 use khactl_model::spec::EvictionThresholds;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 /// The trash yields when the free space is within this share of the kubelet's threshold.
 const MARGIN_PERCENT: u64 = 2;
@@ -70,13 +70,11 @@ impl Disk {
 
     /// Only the thresholds that the kubelet applies to this file system.
     fn thresholds(&self, settings: &Value, flags: &[String]) -> EvictionThresholds {
-        let given = |field: &str, flag| {
-            from_flags(flags, flag).or_else(|| settings[field].as_object().cloned())
-        };
-        let hard = given("evictionHard", "--eviction-hard=");
+        let all = EvictionThresholds::of(settings.clone()).with_flags(flags);
+        let hard = all.setting("evictionHard").cloned();
         let has_defaults = hard.is_none() || settings["mergeDefaultEvictionSettings"] == true;
         let mut hard = hard.unwrap_or_default();
-        let mut soft = given("evictionSoft", "--eviction-soft=").unwrap_or_default();
+        let mut soft = all.setting("evictionSoft").cloned().unwrap_or_default();
         for (name, applies) in [("nodefs", self.holds_pods), ("imagefs", self.holds_images)] {
             for signal in [format!("{name}.available"), format!("{name}.inodesFree")] {
                 if !applies {
@@ -89,18 +87,6 @@ impl Disk {
         }
         EvictionThresholds::of(json!({"evictionHard": hard, "evictionSoft": soft}))
     }
-}
-
-/// A flag such as `--eviction-hard=nodefs.available<5%,...` replaces the whole setting.
-fn from_flags(flags: &[String], prefix: &str) -> Option<Map<String, Value>> {
-    let values: Vec<_> = flags
-        .iter()
-        .filter_map(|it| it.strip_prefix(prefix))
-        .collect();
-    let pairs = values.iter().flat_map(|value| value.split(','));
-    let pairs = pairs.filter_map(|pair| pair.split_once('<'));
-    let map = pairs.map(|(signal, amount)| (signal.trim().to_owned(), amount.trim().into()));
-    (!values.is_empty()).then(|| map.collect())
 }
 
 /// What a volume occupies.

@@ -41,6 +41,8 @@ pub struct Reserve {
     pub quota_bytes: u64,
     /// Where this host may have a kubelet's configuration. The first file with content counts.
     pub kubelet_files: Vec<PathBuf>,
+    /// The flags that override that file.
+    pub kubelet_flags: Vec<String>,
 }
 
 impl Reserve {
@@ -63,7 +65,8 @@ impl Reserve {
     pub fn eviction(&self, space: Space) -> Usage {
         let mut texts = self.kubelet_files.iter().flat_map(fs::read_to_string);
         let text = texts.find(|text| !text.is_empty());
-        let thresholds = text.map(|text| EvictionThresholds::parse(&text));
+        let thresholds =
+            text.map(|text| EvictionThresholds::parse(&text).with_flags(&self.kubelet_flags));
         thresholds.map_or(Usage::default(), |thresholds| Usage {
             bytes: thresholds.bytes(space.total.bytes),
             files: thresholds.inodes(space.total.files),
