@@ -40,6 +40,7 @@ use crate::operation::{expired_ca, init, pod_forecast, responders};
 use crate::pki::{company, notes};
 use crate::preflight::{self, argument_files};
 use crate::state::agent::Agent;
+use crate::state::cancellation;
 use crate::state::member::Member;
 use crate::time;
 
@@ -275,6 +276,7 @@ async fn create(
     if !request.confirmed {
         return Err(unconfirmed(consequences));
     }
+    cancellation::begin().await;
     contents::write_missing_files(CONTEXT, &agent.config, &files).await?;
     argument_files::check_first_host(CONTEXT, &agent.config, &spec).await?;
     let (seed, running) = ((seed, Some(data)), agent.member());
