@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::{
-    ClusterState, EtcdMember, EtcdStage, Operation, OperationState, Refused, SealedSecret,
+    ClusterState, EtcdMember, EtcdStage, Operation, OperationState, Refused, SAFE_DEFAULTS_LEVEL,
+    SealedSecret,
 };
 use crate::command::{AddToken, OperationKind, RestoreStep};
 use crate::rehearsal::is_rehearsal;
@@ -20,8 +21,6 @@ pub const STOP: &str = "stop";
 pub const READ_KEYS: &str = "read-keys";
 /// What becomes [`READ_KEYS`] when the running restore commits.
 pub const PENDING_READ_KEYS: &str = "read-keys-pending";
-/// The feature level from which a cluster has the built-in backup.
-const BUILT_IN_LEVEL: u32 = 7;
 const SECRETS_MAX: usize = 64;
 
 /// The replicated part of backup and restore.
@@ -137,7 +136,7 @@ impl ClusterState {
     }
 
     fn can_have_built_in_backup(&self) -> bool {
-        self.feature_level >= BUILT_IN_LEVEL && self.runs_etcd() && !is_rehearsal(self)
+        self.feature_level >= SAFE_DEFAULTS_LEVEL && self.runs_etcd() && !is_rehearsal(self)
     }
 
     /// The running restore, until it commits.
