@@ -80,7 +80,7 @@ impl Cluster {
         })
     }
 
-    /// Applies the spec with these lines added at its end.
+    /// Applies the spec with these lines added at its end, and confirms whatever that removes.
     #[track_caller]
     pub fn apply_with(&self, lines: &str) {
         self.write(
@@ -88,7 +88,7 @@ impl Cluster {
             crate::SPEC,
             &format!("{}{lines}", self.spec().yaml()),
         );
-        self.khactl("cp1", &["config", "apply", "-f", crate::SPEC])
+        self.khactl("cp1", &["config", "apply", "--yes", "-f", crate::SPEC])
             .ok();
     }
 }

@@ -291,7 +291,12 @@ impl Admin for Fake {
         &self,
         _: Request<khactl_proto::v1::ListManifestsRequest>,
     ) -> Result<Response<khactl_proto::v1::ListManifestsResponse>, Status> {
-        Err(Status::unimplemented(""))
+        let json = r#"[{"name": "shop", "revision": 1, "state": "applied", "bytes": 1, "desired": 1,
+            "applied": 1, "objects": [{"api_version": "v1", "kind": "Secret", "namespace": "shop",
+            "name": "login", "state": "applied", "detail": ""}]}]"#;
+        Ok(Response::new(khactl_proto::v1::ListManifestsResponse {
+            json: json.into(),
+        }))
     }
 
     async fn list_tokens(
@@ -444,7 +449,7 @@ impl Admin for Fake {
                 "networks stay",
             )),
             (Mode::Apply, "spec:\n  vip:\n    profile: lan") => assert_eq!(request.based_on, 4),
-            (Mode::Apply, "edited") => assert_eq!(request.expected_revision, 4),
+            (Mode::Apply, "edited" | "new") => assert_eq!(request.expected_revision, 4),
             (_, "removes") => changes.push(change("spec.endpoint", "api.test", "", "", "")),
             (_, text) if text.ends_with("refused") => {
                 return Err(refused(Code::FailedPrecondition));

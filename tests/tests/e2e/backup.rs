@@ -128,7 +128,7 @@ fn long_a_hung_target_and_a_full_one_affect_no_other() {
     await_report("target small", true);
     assert!(fulls("good") > fulls("small") && fulls("small") > 2);
     cluster.write("cp1", SPEC, &spec(1));
-    sh(&format!("khactl config apply -f {SPEC}"));
+    sh(&format!("khactl config apply --yes -f {SPEC}"));
     // The last requested backup stays, with the one that the change of the spec triggers.
     until("the old backups are gone", SOON, || {
         (fulls("good") == 2 && fulls("small") <= 2).then_some(())

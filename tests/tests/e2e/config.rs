@@ -167,7 +167,7 @@ fn encryption_is_turned_off_by_the_safe_procedure(cluster: &Cluster) {
     let kubectl = "kubectl --kubeconfig /etc/khactl/kubeconfig --cache-dir /run/khactl/kube";
     let rewrite = format!("{kubectl} get secrets -A -o json | {kubectl} replace -f -");
     cluster.run("client", "sh", &["-c", &rewrite]).ok();
-    apply(cluster, "", &[]).ok();
+    apply(cluster, "", &["--yes"]).ok();
     cluster.await_rollout(3);
     assert_secret_readable(cluster, &["cp1", "cp2", "cp3"]);
 }

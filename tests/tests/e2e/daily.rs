@@ -12,6 +12,7 @@ const PRELUDE: &str = "cd /etc/khactl; export HOME=$PWD/home
 pub(crate) fn commands_forgive(cluster: &Cluster) {
     an_older_file_says_what_it_undoes(cluster);
     the_editor_loses_nothing(cluster);
+    a_script_undoes_only_its_own_values(cluster);
     small_habits_work(cluster);
     a_workstation_uses_its_context(cluster);
     a_member_ignores_its_stored_context(cluster);
@@ -35,7 +36,7 @@ fn assert_shows(shown: &str, parts: &[&str]) {
 }
 
 fn an_older_file_says_what_it_undoes(cluster: &Cluster) {
-    cluster.step("an older copy of the spec asks a person, and warns a script");
+    cluster.step("an older copy of the spec asks a person, and fails a script");
     let turn_on = r#"EDITOR="sed -i '/^spec:/a\  metrics: {remote: yes}'" khactl config edit"#;
     run(
         cluster,
@@ -45,7 +46,7 @@ fn an_older_file_says_what_it_undoes(cluster: &Cluster) {
     .ok();
     let warnings = [
         "removes or turns off settings of cluster e2ebad: spec.metrics.remote",
-        "older.yaml is older than revision 2",
+        "older.yaml undoes what root@cp1 changed in revision 2",
     ];
     for (typed, revision) in [("n", 2), ("y", 3)] {
         let shown = on_terminal(cluster, "khactl config apply -f older.yaml", typed);
@@ -56,8 +57,17 @@ fn an_older_file_says_what_it_undoes(cluster: &Cluster) {
     run(cluster, "cp1", "khactl config rollback 2").ok();
     let shown = on_terminal(cluster, "khactl config rollback 1", "n");
     assert_shows(&shown, &[warnings[0], codes::NOT_CONFIRMED]);
-    let script = run(cluster, "cp1", "khactl config apply -f older.yaml");
-    assert_shows(&script.stderr, &[warnings[0], "older than revision 4"]);
+    for command in [
+        "khactl -o json config apply -f older.yaml",
+        "khactl -o json config rollback 3",
+        "EDITOR='sed -i /remote:/s/true/false/' khactl -o json config edit",
+    ] {
+        let refusal = run(cluster, "cp1", command).refused_with(codes::NOT_CONFIRMED);
+        assert_shows(&refusal.wrong, &[warnings[0]]);
+    }
+    run(cluster, "cp1", "rm home/.local/state/khactl/spec-*.yaml").ok();
+    let script = run(cluster, "cp1", "khactl config apply -f older.yaml --yes");
+    assert_shows(&script.stderr, &[warnings[0], "changed in revision 4"]);
     assert_shows(&script.ok(), &["revision 5 is active"]);
 }
 
@@ -86,8 +96,28 @@ fn the_editor_loses_nothing(cluster: &Cluster) {
         "cp1",
         "khactl config diff -f home/.local/state/khactl/spec-*.yaml",
     );
-    assert_shows(&kept.stderr, &["older than revision 7"]);
+    assert_shows(&kept.stderr, &["changed in revision 7"]);
     assert_shows(&kept.ok(), &["30 -> 50"]);
+}
+
+fn a_script_undoes_only_its_own_values(cluster: &Cluster) {
+    cluster.step("a script changes a value in its own file, and keeps a colleague's");
+    let sh = |script: &str| run(cluster, "cp1", script);
+    let apply = "khactl -o json config apply -f own.yaml";
+    let set = |method: &str| format!("sed -i 's/method: .*/method: {method}/'");
+    sh(&format!(
+        "khactl config show | tail -n +2 >own.yaml; {apply}"
+    ))
+    .ok();
+    for method in ["source-hash", "round-robin"] {
+        sh(&format!("{} own.yaml; {apply}", set(method))).ok();
+    }
+    let edit = format!("EDITOR=\"{}\" khactl config edit", set("source-hash"));
+    sh(&edit).ok();
+    let refusal = sh(apply).refused_with(codes::NOT_CONFIRMED);
+    assert_shows(&refusal.wrong, &["own.yaml undoes", "spec.balancer.method"]);
+    let active = cluster.active_spec("cp1").0;
+    sh(&format!("khactl config rollback {}", active - 1)).ok();
 }
 
 fn small_habits_work(cluster: &Cluster) {

@@ -23,7 +23,9 @@ fn long_a_token_gets_the_rights_of_its_group_and_never_a_system_name() {
     };
     let apply = |issuer: &Value| {
         cluster.write("cp1", SPEC, &spec(&cluster, issuer));
-        cluster.khactl("cp1", &["config", "apply", "-f", SPEC])
+        let mut command = vec!["config", "apply", "-f", SPEC];
+        command.extend(issuer.is_null().then_some("--yes"));
+        cluster.khactl("cp1", &command)
     };
 
     cluster.step("the control plane starts and restarts while the issuer is down");

@@ -144,7 +144,9 @@ fn a_rollback_supersedes_a_paused_rollout(cluster: &Cluster) {
     cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
     let id = newest(cluster, "rollout").id.to_string();
     cluster.khactl("cp1", &["operation", "pause", &id]).ok();
-    cluster.khactl("cp1", &["config", "rollback", "1"]).ok();
+    cluster
+        .khactl("cp1", &["config", "rollback", "1", "--yes"])
+        .ok();
     await_done(cluster, "rollout");
     cluster.await_rollout(HOSTS);
     let shown = cluster.khactl("cp1", &["operation", "show", &id]).ok();

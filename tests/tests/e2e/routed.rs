@@ -221,7 +221,9 @@ fn long_a_witness_joins_from_another_subnet_and_a_layer_2_vip_becomes_routed() {
     for (name, spec) in [("routed", &routed), ("layer2", &layer2)] {
         cluster.step(&format!("the mode changes to {name}"));
         cluster.write("cp1", SPEC, spec);
-        cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
+        cluster
+            .khactl("cp1", &["config", "apply", "--yes", "-f", SPEC])
+            .ok();
         cluster.client_kubeconfig("cp1");
         until("the API answers at the new VIP", SOON, || {
             let ready = cluster.kubectl(&["get", "--raw", "/readyz"]);

@@ -239,9 +239,10 @@ fn an_operators_own_readiness_probe_counts_for_every_balancer(cluster: &Cluster)
     let text = shown["spec"].as_str().unwrap_or_default();
     let with_probe = text.replace("    apiServer:\n", &format!("    apiServer:\n{PROBE}\n"));
     assert_ne!(with_probe, text);
-    let apply = |text: &str| {
+    let apply = |text: &str, options: &[&str]| {
         cluster.write(HOST, SPEC, text);
-        cluster.khactl(HOST, &["config", "apply", "-f", SPEC]).ok();
+        let command = [&["config", "apply", "-f", SPEC], options].concat();
+        cluster.khactl(HOST, &command).ok();
     };
     let await_state = |wanted: &str| {
         for at in ["cp1", HOST] {
@@ -254,7 +255,7 @@ fn an_operators_own_readiness_probe_counts_for_every_balancer(cluster: &Cluster)
             });
         }
     };
-    apply(&with_probe);
+    apply(&with_probe, &[]);
     cluster.await_ready(HOSTS);
     cluster.step(&format!("the probe of {HOST} fails"));
     cluster.run(HOST, "touch", &[MARK]).ok();
@@ -262,7 +263,7 @@ fn an_operators_own_readiness_probe_counts_for_every_balancer(cluster: &Cluster)
     cluster.step(&format!("the probe of {HOST} passes"));
     cluster.run(HOST, "rm", &[MARK]).ok();
     await_state("healthy");
-    apply(text);
+    apply(text, &["--yes"]);
     cluster.await_ready(HOSTS);
     let after = ["cp1", HOST].map(|host| cluster.await_components(host));
     assert_eq!(after, before, "a probe restarts nothing");

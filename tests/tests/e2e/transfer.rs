@@ -308,7 +308,7 @@ fn the_spec_changes_while_the_cluster_runs(cluster: &Cluster) {
     cluster.await_ready(HOSTS);
 
     cluster.step("the first revision comes back");
-    let back = printed(cluster, &holder, &["config", "rollback", "1"]);
+    let back = printed(cluster, &holder, &["config", "rollback", "1", "--yes"]);
     assert_eq!(back["revision"], 5, "{back}");
     let history = printed(cluster, &holder, &["config", "history"]);
     let known: Vec<_> = history["revisions"]
@@ -364,7 +364,7 @@ fn the_balancers_change_while_the_cluster_runs(cluster: &Cluster) {
     };
     everywhere(5);
     cluster.put("through-other-weights");
-    printed(cluster, &holder, &["config", "rollback", "1"]);
+    printed(cluster, &holder, &["config", "rollback", "1", "--yes"]);
     everywhere(1);
     assert_eq!(cluster.holders(), [holder.as_str()], "the VIP moved");
 }

@@ -94,7 +94,7 @@ pub enum ConfigCommand {
         /// Do not try the nodes' changed registries and proxy from this member
         #[arg(long)]
         skip_registry_check: bool,
-        /// Do not ask on a terminal before a change that drains nodes, or removes or turns off a setting
+        /// Confirm a change that removes or turns off a setting, undoes a later one, or drains nodes
         #[arg(long)]
         yes: bool,
     },
@@ -115,7 +115,7 @@ pub enum ConfigCommand {
         /// Validate the spec and show the changes without applying them
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask on a terminal before a change that drains nodes, undoes a later one, or removes or turns off a setting
+        /// Confirm a change that removes or turns off a setting, undoes a later one, or drains nodes
         #[arg(long)]
         yes: bool,
     },
@@ -126,7 +126,7 @@ pub enum ConfigCommand {
         /// The revision number, from `khactl config history`
         #[arg(value_name = "REVISION")]
         revision: u64,
-        /// Do not ask on a terminal before a change that drains nodes, or removes or turns off a setting
+        /// Confirm a change that removes or turns off a setting, undoes a later one, or drains nodes
         #[arg(long)]
         yes: bool,
     },

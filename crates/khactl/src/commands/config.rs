@@ -2,6 +2,7 @@
 
 mod change;
 mod edit;
+mod loss;
 mod review;
 
 use std::path::Path;
@@ -13,6 +14,7 @@ use khactl_proto::v1::{ApplyConfigRequest, ReadConfigRequest, SpecRevision};
 use serde::Serialize;
 use serde_json::json;
 
+use self::review::Origin;
 use crate::cli::{ConfigCommand, ConfigInitArgs, Format};
 use crate::commands::{new_spec, spec_file};
 use crate::connection::Agent;
@@ -56,7 +58,7 @@ pub(super) async fn run(
         ConfigCommand::History => history(agent, output).await,
         ConfigCommand::Diff { file } => {
             let request = of_file(file, Mode::Compare)?;
-            change::send(agent, request, output).await
+            change::preview(agent, request, Origin::of_file(file), output).await
         }
         ConfigCommand::Edit {
             skip_registry_check,
@@ -75,11 +77,16 @@ pub(super) async fn run(
             };
             let mut request = of_file(file, mode)?;
             request.skip_registry_check = *skip_registry_check;
-            Box::pin(change::apply(agent, request, *yes, output)).await
+            let origin = Origin::of_file(file);
+            if *dry_run {
+                return change::preview(agent, request, origin, output).await;
+            }
+            Box::pin(change::apply(agent, request, origin, *yes, output)).await
         }
         ConfigCommand::Rollback { revision, yes } => {
             let request = rollback(agent, *revision).await?;
-            Box::pin(change::apply(agent, request, *yes, output)).await
+            let origin = Origin::Revision(*revision);
+            Box::pin(change::apply(agent, request, origin, *yes, output)).await
         }
     }
 }

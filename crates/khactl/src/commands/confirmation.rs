@@ -7,6 +7,7 @@ use khactl_errors::codes;
 use crate::commands::cluster_name;
 use crate::connection::Agent;
 use crate::failure::Failure;
+use crate::output::Output;
 use crate::printable::printable;
 
 /// Asks before a step that cannot be undone. `what` describes the consequence, and `word` is what the user must type.
@@ -40,6 +41,16 @@ pub(super) async fn confirm(
     }
     let advice = "rerun the command and answer `y`, or pass --yes";
     Err(refused(context, "it was not confirmed", advice))
+}
+
+/// Refuses in a script, and says `what` needs confirmation. Commands that scripts run routinely call
+/// this before they ask, because Ansible passes its terminal on and would wait for ever.
+pub(super) fn require_person(output: Output, context: &str, what: &str) -> Result<(), Failure> {
+    if output.is_interactive() {
+        return Ok(());
+    }
+    let advice = "if that is intended, rerun with --yes to confirm; nothing was changed";
+    Err(refused(context, what, advice))
 }
 
 fn require_terminal(context: &str, why: &str) -> Result<(), Failure> {

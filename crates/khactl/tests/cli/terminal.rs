@@ -42,7 +42,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_change_that_drains_or_removes_asks_a_person_and_no_script() {
+fn a_removal_must_be_confirmed_and_a_drain_asks_only_a_person() {
     let fixture = Fixture::new();
     for name in ["drains", "removes", "harmless"] {
         fixture.write(name, name);
@@ -69,14 +69,24 @@ fn a_change_that_drains_or_removes_asks_a_person_and_no_script() {
         ] {
             assert_eq!(apply(file, typed), (true, applied), "{file}: {typed}");
         }
-        for unasked in ["--yes", "| cat", "</dev/null"] {
+        for unasked in ["--yes", "--yes | cat", "--yes </dev/null"] {
             let outcome = apply(&format!("{file} {unasked}"), "no\n");
             assert_eq!(outcome, (false, true), "{file} {unasked}");
         }
         assert_eq!(apply(&format!("{file} --dry-run"), "no\n"), (false, false));
     }
     assert_eq!(apply("drains", "drain\n"), (true, true));
-    let json = fixture.on_terminal("khactl -o json config apply -f removes", "no\n");
+    for script in ["| cat", "</dev/null", "-o json"] {
+        for file in ["harmless", "drains", "removes"] {
+            let shown =
+                fixture.on_terminal(&format!("khactl config apply -f {file} {script}"), "y\n");
+            let is_refused = shown.contains("KHA0914") && shown.contains("spec.endpoint");
+            assert_eq!(is_refused, file == "removes", "{shown}");
+            assert_eq!(shown.contains("spec.vip.leaseMs"), !is_refused, "{shown}");
+            assert!(!shown.contains(QUESTION), "{shown}");
+        }
+    }
+    let json = fixture.on_terminal("khactl -o json config apply -f removes --yes", "no\n");
     assert!(
         json.contains("\"warnings\"") && json.contains("\"applied\": true"),
         "{json}"
@@ -100,7 +110,6 @@ fn what_cannot_be_undone_takes_its_word_and_nothing_asks_in_vain() {
         "reboot cp1",
         "maintenance begin cp1",
         "node move n1 --no-pool",
-        "manifests delete a",
     ] {
         let asks = |rest: &str| {
             fixture
@@ -108,6 +117,15 @@ fn what_cannot_be_undone_takes_its_word_and_nothing_asks_in_vain() {
                 .contains("KHA0914")
         };
         assert!(asks("") && !asks("--yes") && !asks("| cat"), "{line}");
+    }
+    for (rest, typed, refused) in [
+        ("", "y\n", true),
+        ("", "shop\n", false),
+        ("| cat", "shop\n", true),
+        ("--yes | cat", "", false),
+    ] {
+        let shown = fixture.on_terminal(&format!("khactl manifests delete shop {rest}"), typed);
+        assert_eq!(shown.contains("KHA0914"), refused, "{shown}");
     }
     for verb in ["rollback", "finalize"] {
         let shown = fixture.on_terminal(&format!("khactl upgrade {verb}"), "");

@@ -172,7 +172,8 @@ impl<'a> Operator<'a> {
             Command::Restart(component) => ("restart", format!("{component} --timeout {TIMEOUT}")),
             Command::ApplyConfig { verbosity } => {
                 cluster.write(host, SPEC, &self.spec(verbosity));
-                ("config apply", format!("-f {SPEC}"))
+                // The file may undo a concurrent change, or the rollback of a failed rollout.
+                ("config apply", format!("--yes -f {SPEC}"))
             }
             Command::CreateToken => ("token create", String::new()),
             Command::Repair(target) => ("repair", format!("{} --timeout {TIMEOUT}", names[target])),

@@ -78,7 +78,9 @@ pub(crate) fn check(cluster: &Cluster, spec: &str) {
     let apply = |scheduler: &str, more: &str| {
         let changed = spec.replace(SCHEDULER, scheduler) + more + ADDONS;
         cluster.write("cp1", SPEC, &changed);
-        cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
+        cluster
+            .khactl("cp1", &["config", "apply", "--yes", "-f", SPEC])
+            .ok();
     };
     cluster.write("cp1", "planted.yaml", MANIFEST);
     cluster.sh(

@@ -58,7 +58,7 @@ fn use_the_labs_addons(cluster: &Cluster) {
         "khactl config show | awk '/^  [a-z]/ { skip = /^  addons:/ } !skip'",
     );
     cluster.write("cp1", "/etc/khactl/lab.yaml", &format!("{rest}\n{ADDONS}"));
-    khactl(cluster, "config apply -f /etc/khactl/lab.yaml").ok();
+    khactl(cluster, "config apply --yes -f /etc/khactl/lab.yaml").ok();
     await_no_operation(cluster);
 }
 

@@ -330,7 +330,9 @@ fn the_next_holder_serves_without_any_agent(cluster: &Cluster) {
 
 fn the_address_is_withdrawn_with_the_last_port(cluster: &Cluster) {
     cluster.write("cp1", SPEC, &spec(cluster, &[]));
-    cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
+    cluster
+        .khactl("cp1", &["config", "apply", "--yes", "-f", SPEC])
+        .ok();
     await_ingress(cluster, "shop", &Value::Null);
     until("the port is closed", SOON, || {
         let connected = cluster.inside(CLIENT, || {

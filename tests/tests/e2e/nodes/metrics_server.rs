@@ -60,9 +60,10 @@ pub(super) fn waits_until_the_operators_own_is_deleted(cluster: &Cluster) {
     };
     let switch = |from: bool| {
         let edit = format!("/metricsServer:/,+1s/enabled: {from}/enabled: {}/", !from);
+        let yes = if from { "--yes" } else { "" };
         cluster.sh(
             "cp1",
-            &format!("khactl config show | sed '{edit}' | khactl config apply -f -"),
+            &format!("khactl config show | sed '{edit}' | khactl config apply {yes} -f -"),
         );
     };
     switch(true);
@@ -77,7 +78,7 @@ pub(super) fn waits_until_the_operators_own_is_deleted(cluster: &Cluster) {
     );
     switch(false);
     await_advisory("KHA4862");
-    khactl(cluster, "manifests delete own").ok();
+    khactl(cluster, "manifests delete own --yes").ok();
     await_advisory("KHA4861");
 }
 

@@ -53,7 +53,7 @@ fn spec(cluster: &Cluster, bundles: &Bundles, small: Option<&str>) -> String {
 
 fn apply(cluster: &Cluster, spec: &str) -> khactl_tests::Outcome {
     cluster.write("cp1", SPEC, spec);
-    khactl(cluster, &format!("config apply -f {SPEC}"))
+    khactl(cluster, &format!("config apply --yes -f {SPEC}"))
 }
 
 /// For each node: its pool's label, the label from its flag, its Pod limit, and the key of a taint that the spec sets.

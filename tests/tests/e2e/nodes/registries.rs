@@ -82,7 +82,9 @@ fn long_a_node_pulls_from_private_registries_through_a_proxy() {
     assert_eq!(cluster.client_pod("n1"), Some(pod));
 
     cluster.write("cp2", SPEC, &spec_with(&cluster, ""));
-    cluster.khactl("cp2", &["config", "apply", "-f", SPEC]).ok();
+    cluster
+        .khactl("cp2", &["config", "apply", "--yes", "-f", SPEC])
+        .ok();
     until("n1 keeps no login or key", SOON, || {
         files_with_secrets(&cluster).is_empty().then_some(())
     });
@@ -150,7 +152,8 @@ impl<'a> Site<'a> {
 
     fn apply(&self, host: &str, marker: &str) -> Outcome {
         self.cluster.write(host, SPEC, &self.spec(marker));
-        self.cluster.khactl(host, &["config", "apply", "-f", SPEC])
+        self.cluster
+            .khactl(host, &["config", "apply", "--yes", "-f", SPEC])
     }
 
     fn run_pod(&self, name: &str, image: &str) {

@@ -35,7 +35,7 @@ pub(crate) fn the_vip_and_the_names_change_without_a_restart(cluster: &Cluster, 
     let before = pids();
 
     (spec.vip, spec.sans) = (NEW_VIP, "new.example.org");
-    for command in [&["diff"][..], &["apply", "--dry-run"], &["apply"]] {
+    for command in [&["diff"][..], &["apply", "--dry-run"], &["apply", "--yes"]] {
         let output = spec.config(cluster, command).ok();
         let parts = [
             "kubelet.conf",
@@ -66,7 +66,7 @@ pub(crate) fn the_vip_and_the_names_change_without_a_restart(cluster: &Cluster, 
     cluster.step("the VIP changes back");
     until("the oracle sees the new VIP", SOON, || saw(vips[1]));
     spec.vip = VIP;
-    spec.config(cluster, &["apply"]).ok();
+    spec.config(cluster, &["apply", "--yes"]).ok();
     await_answer(cluster, VIP, &[]);
     cluster.await_ready(3);
     let answers = oracle.answers().expect("the oracle's answers");

@@ -1,12 +1,14 @@
-//! Sends a changed spec. A person sees the changes first; a script gets the same warnings afterwards.
+//! Sends a changed spec. Every change is reviewed first, and one that removes, turns off or undoes
+//! something must be confirmed.
 
 use khactl_errors::codes;
 use khactl_proto::v1::apply_config_request::Mode;
 use khactl_proto::v1::{ApplyConfigRequest, ApplyConfigResponse, ConfigChange};
 use serde::Serialize;
 
-use super::{CHANGE, review, revisions};
-use crate::commands::confirmation::confirm;
+use super::review::{self, Origin};
+use super::{CHANGE, revisions};
+use crate::commands::confirmation::{confirm, require_person};
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::{Output, line, warn};
@@ -39,14 +41,12 @@ struct Change {
 pub(super) async fn apply(
     agent: &Agent,
     request: ApplyConfigRequest,
+    origin: Origin,
     yes: bool,
     output: Output,
 ) -> Result<(), Failure> {
-    if !output.is_interactive() || request.mode() != Mode::Apply {
-        return send(agent, request, output).await;
-    }
     let preview = rehearse(agent, &request).await?;
-    apply_previewed(agent, request, preview, yes).await
+    apply_previewed(agent, request, origin, preview, yes, output).await
 }
 
 /// The registries are tried only when the change is applied, because that can be slow.
@@ -62,38 +62,49 @@ pub(super) async fn rehearse(
     call(agent, dry_run).await
 }
 
-/// Shows the result of [`rehearse`], asks if it warrants that, and applies exactly what was shown.
+/// Reviews the result of [`rehearse`], and applies the spec only to the revision that was reviewed.
 pub(super) async fn apply_previewed(
     agent: &Agent,
     mut request: ApplyConfigRequest,
+    origin: Origin,
     preview: ApplyConfigResponse,
     yes: bool,
+    output: Output,
 ) -> Result<(), Failure> {
-    if preview.changes.is_empty() {
-        return line(&render(Mode::Apply, &outcome(Mode::Apply, preview)));
+    let drains_nodes = preview.drains_nodes;
+    let shown = reviewed(agent, &request, origin, preview).await?;
+    if shown.changes.is_empty() {
+        return output.show(&shown, || render(Mode::Apply, &shown));
     }
-    let mut known = revisions(agent, CHANGE).await?;
-    known.retain(|spec| spec.revision <= preview.revision);
-    let warnings = review::warnings(&request, &preview.changes, &known);
-    let what = match (preview.drains_nodes, warnings.is_empty()) {
-        (true, _) => Some("This change drains nodes, which evicts their Pods"),
-        (false, false) => Some("Nothing has been changed yet"),
-        (false, true) => None,
-    };
-    let shown = outcome(Mode::Rehearse, preview);
-    line(&details(&shown).join("\n"))?;
-    for warning in &warnings {
+    let has_warnings = !shown.warnings.is_empty();
+    if has_warnings && !yes {
+        require_person(output, CHANGE, &shown.warnings.join("\n"))?;
+    }
+    let is_interactive = output.is_interactive();
+    if is_interactive {
+        line(&details(&shown).join("\n"))?;
+    }
+    for warning in &shown.warnings {
         warn(warning);
     }
-    if let Some(what) = what.filter(|_| !yes) {
+    if is_interactive && !yes && (has_warnings || drains_nodes) {
+        let what = if drains_nodes {
+            "This change drains nodes, which evicts their Pods"
+        } else {
+            "Nothing has been changed yet"
+        };
         confirm(agent, CHANGE, what, "drain").await?;
         require_revision(agent, shown.revision).await?;
     }
     request.expected_revision = shown.revision;
-    let answer = call(agent, request).await?;
-    let new = answer.notes.iter().filter(|it| !shown.notes.contains(it));
+    let mut done = outcome(call(agent, request).await?, shown.warnings);
+    done.applied = !done.changes.is_empty();
+    if !is_interactive {
+        return output.show(&done, || render(Mode::Apply, &done));
+    }
+    let new = done.notes.iter().filter(|it| !shown.notes.contains(it));
     let mut lines: Vec<_> = new.map(|note| format!("note: {note}")).collect();
-    lines.push(format!("revision {} is active", answer.revision));
+    lines.push(format!("revision {} is active", done.revision));
     line(&lines.join("\n"))
 }
 
@@ -116,31 +127,35 @@ pub(super) async fn require_revision(agent: &Agent, revision: u64) -> Result<(),
     ))
 }
 
-/// Sends the request without a question.
-pub(super) async fn send(
+/// Shows the changes and the warnings of a comparison or a dry run.
+pub(super) async fn preview(
     agent: &Agent,
     request: ApplyConfigRequest,
+    origin: Origin,
     output: Output,
 ) -> Result<(), Failure> {
-    let mode = request.mode();
     let answer = call(agent, request.clone()).await?;
-    let mut warnings = Vec::new();
-    if !answer.changes.is_empty() {
-        let compared = answer.revision - u64::from(mode == Mode::Apply);
-        // The change may be active already, so the command must not fail now.
-        let mut known = revisions(agent, CHANGE).await.unwrap_or_default();
-        known.retain(|spec| spec.revision <= compared);
-        warnings = review::warnings(&request, &answer.changes, &known);
-    }
-    let outcome = Outcome {
-        warnings,
-        ..outcome(mode, answer)
-    };
-    let shown = output.show(&outcome, || render(mode, &outcome));
+    let outcome = reviewed(agent, &request, origin, answer).await?;
+    let shown = output.show(&outcome, || render(request.mode(), &outcome));
     for warning in &outcome.warnings {
         warn(warning);
     }
     shown
+}
+
+async fn reviewed(
+    agent: &Agent,
+    request: &ApplyConfigRequest,
+    origin: Origin,
+    preview: ApplyConfigResponse,
+) -> Result<Outcome, Failure> {
+    let mut warnings = Vec::new();
+    if !preview.changes.is_empty() {
+        let mut known = revisions(agent, CHANGE).await?;
+        known.retain(|spec| spec.revision <= preview.revision);
+        warnings = review::warnings(request, origin, &preview, &known);
+    }
+    Ok(outcome(preview, warnings))
 }
 
 async fn call(agent: &Agent, request: ApplyConfigRequest) -> Result<ApplyConfigResponse, Failure> {
@@ -149,13 +164,13 @@ async fn call(agent: &Agent, request: ApplyConfigRequest) -> Result<ApplyConfigR
     Ok(answer.into_inner())
 }
 
-fn outcome(mode: Mode, answer: ApplyConfigResponse) -> Outcome {
+fn outcome(answer: ApplyConfigResponse, warnings: Vec<String>) -> Outcome {
     Outcome {
         revision: answer.revision,
-        applied: mode == Mode::Apply && !answer.changes.is_empty(),
+        applied: false,
         changes: answer.changes.into_iter().map(change).collect(),
         notes: answer.notes,
-        warnings: Vec::new(),
+        warnings,
     }
 }
 

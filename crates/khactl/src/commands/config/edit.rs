@@ -11,7 +11,8 @@ use khactl_proto::v1::ApplyConfigRequest;
 use khactl_proto::v1::apply_config_request::Mode;
 use serde_json::json;
 
-use super::{CHANGE, change, of_file, review, revisions};
+use super::review::{self, Origin};
+use super::{CHANGE, change, of_file, revisions};
 use crate::connection::Agent;
 use crate::failure::{self, Failure};
 use crate::output::{Output, note};
@@ -106,13 +107,13 @@ impl Draft {
                 });
             }
             change::require_revision(agent, self.revision).await?;
-            if !output.is_interactive() {
-                return change::send(agent, request, output).await;
-            }
             let refusal = match change::rehearse(agent, &request).await {
                 Ok(preview) => {
-                    return change::apply_previewed(agent, request, preview, yes).await;
+                    let origin = Origin::of_file(&self.path);
+                    return change::apply_previewed(agent, request, origin, preview, yes, output)
+                        .await;
                 }
+                Err(refusal) if !output.is_interactive() => return Err(refusal),
                 Err(refusal) => refusal,
             };
             let text = without_errors(&request.spec_yaml);

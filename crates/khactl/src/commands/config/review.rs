@@ -1,19 +1,38 @@
-//! Finds what a change of the spec removes, turns off or undoes. It needs only the answers that every released agent gives.
+//! Finds what a change of the spec removes, turns off or undoes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
+use jiff::Timestamp;
 use khactl_model::spec::ClusterSpec;
-use khactl_plan::spec_changes;
-use khactl_proto::v1::{ApplyConfigRequest, ConfigChange, SpecRevision};
+use khactl_plan::{SpecChange, spec_changes};
+use khactl_proto::v1::{ApplyConfigRequest, ApplyConfigResponse, ConfigChange, SpecRevision};
 use serde_json::Value;
 
+use super::loss::is_loss;
 use crate::timestamp;
 
 const BASED_ON: &str = "# Based on revision ";
-/// Sections with switches that are on while the stored spec omits them.
-const ON_UNLESS_SET: [&str; 3] = ["spec.controlPlane.", "spec.failover.", "spec.repair."];
-/// One of them replaces the other.
-const LEASE_TIME: [&str; 2] = ["spec.vip.profile", "spec.vip.leaseMs"];
+
+/// Where a new spec comes from, which tells what its author may not have seen.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Origin {
+    /// A file, with the time of its last modification. A pipe has none.
+    File { modified_ms: Option<i64> },
+    /// The stored revision of a rollback.
+    Revision(u64),
+}
+
+impl Origin {
+    pub(super) fn of_file(path: &Path) -> Self {
+        let file = path.metadata().ok();
+        let file = file.filter(|it| it.is_file() && path != Path::new("-"));
+        let modified = file.and_then(|it| Timestamp::try_from(it.modified().ok()?).ok());
+        Self::File {
+            modified_ms: modified.map(Timestamp::as_millisecond),
+        }
+    }
+}
 
 /// The text of a revision, with a comment that names it. The time tells it from another cluster's revision of that number.
 pub(super) fn with_revision(spec: &SpecRevision) -> String {
@@ -28,19 +47,23 @@ fn label(spec: &SpecRevision) -> String {
     format!("{} of {}", spec.revision, timestamp::show(spec.at_ms))
 }
 
-/// `known` has the stored revisions up to the one that `changes` are relative to. It is empty if they could not be read.
+/// What must be confirmed. `known` has the stored revisions up to the one that `preview` compares
+/// with.
 pub(super) fn warnings(
     request: &ApplyConfigRequest,
-    changes: &[ConfigChange],
+    origin: Origin,
+    preview: &ApplyConfigResponse,
     known: &[SpecRevision],
 ) -> Vec<String> {
+    let changes = &preview.changes;
     let active = known.last().map(|spec| serde_saphyr::from_str(&spec.yaml));
     let active: Value = active.and_then(Result::ok).unwrap_or_default();
     let cluster = active["metadata"]["name"].as_str();
     let cluster = cluster.map_or_else(|| "the cluster".to_owned(), |it| format!("cluster {it}"));
     let listed = |paths: Vec<&str>| sections(&paths, changes, &active);
     let mut warnings = Vec::new();
-    let lost = changes.iter().filter(|change| is_loss(change));
+    let lost = changes.iter();
+    let lost = lost.filter(|change| is_loss(change) && !is_unused(&change.path, &active));
     let lost: Vec<_> = lost.map(|change| change.path.as_str()).collect();
     if !lost.is_empty() {
         warnings.push(format!(
@@ -48,94 +71,87 @@ pub(super) fn warnings(
             listed(lost)
         ));
     }
-    let mut lines = request.spec_yaml.lines();
-    let origin = lines.find_map(|line| line.strip_prefix(BASED_ON)?.split('.').next());
-    let Some(origin) = origin.filter(|_| !known.is_empty()) else {
-        return warnings;
-    };
-    let file = &request.file;
-    let since = known.iter().position(|spec| label(spec) == origin);
-    match since.and_then(|at| undone(changes, &known[at..])) {
-        Some(found) => warnings.extend(found.into_iter().map(|(later, paths)| {
-            format!(
-                "{file} is older than revision {}, and undoes what {} changed there: {}",
-                label(later),
-                later.actor,
-                listed(paths)
-            )
-        })),
-        None => warnings.push(format!(
-            "{file} may undo later changes: it is based on revision {}, which {cluster} does not store; if the file is up to date, \
-             delete its comment about that revision",
-            origin.escape_debug()
-        )),
-    }
+    let undone = undone(&request.spec_yaml, origin, preview, known);
+    warnings.extend(undone.into_iter().map(|(later, paths)| {
+        format!(
+            "{} undoes what {} changed in revision {}: {}",
+            request.file,
+            later.actor,
+            label(later),
+            listed(paths)
+        )
+    }));
     warnings
 }
 
-/// Whether a change removes a setting or an item of a list, turns a switch off, or keeps fewer backups.
-fn is_loss(change: &ConfigChange) -> bool {
-    let path = change.path.as_str();
-    match (change.before.as_str(), change.after.as_str()) {
-        _ if LEASE_TIME.contains(&path) || path == "spec.repair.minInterval" => false,
-        ("", "false") => ON_UNLESS_SET.iter().any(|it| path.starts_with(it)),
-        ("" | "false" | "[]" | "report" | "none", _) => false,
-        (_, "" | "false" | "report" | "none") => true,
-        (before, after) if path.starts_with("spec.backup.retention.") => {
-            after.parse::<u32>().ok() < before.parse().ok()
-        }
-        (before, after) => {
-            let is_flag = path.contains(".extraArgs.");
-            let is_list = before.starts_with('[') || (is_flag && before.contains([',', '=']));
-            is_list && !items(before, is_flag).is_subset(&items(after, is_flag))
-        }
-    }
+/// Whether a field is a setting of backup targets while there are none. A section that only
+/// declines the built-in backup has such fields.
+fn is_unused(path: &str, active: &Value) -> bool {
+    let targets = active["spec"]["backup"]["targets"].as_object();
+    let name = path.strip_prefix("spec.backup.").unwrap_or_default();
+    targets.is_none_or(serde_json::Map::is_empty)
+        && (["continuous", "schedule"].contains(&name) || name.starts_with("retention."))
 }
 
-/// The items of a list. A flag's value is also split at its commas.
-fn items(value: &str, is_flag: bool) -> BTreeSet<String> {
-    let list: Vec<Value> = serde_json::from_str(value).unwrap_or_else(|_| vec![value.into()]);
-    let mut items = BTreeSet::new();
-    for item in list {
-        match item {
-            Value::String(text) if is_flag => items.extend(text.split(',').map(str::to_owned)),
-            other => items.extend([other.to_string()]),
-        }
-    }
-    items
-}
-
-/// The changes that take back one made since the first of these revisions, by the revision that made it. A field that the file gives a
-/// third value was edited on purpose. `None` if this version cannot read a revision.
+/// The changes that take back one that the spec's author may not have seen, by the revision that
+/// made it. A field that gets a value that it never had was edited on purpose.
 fn undone<'a>(
-    changes: &'a [ConfigChange],
-    since: &'a [SpecRevision],
-) -> Option<Vec<(&'a SpecRevision, Vec<&'a str>)>> {
-    if since.len() == 1 {
-        return Some(Vec::new());
-    }
-    let specs = since
-        .iter()
-        .map(|it| ClusterSpec::parse_stored(&it.yaml).ok());
-    let specs: Vec<_> = specs.collect::<Option<_>>()?;
-    let later = spec_changes(specs.first()?, specs.last()?);
-    let steps = specs
-        .windows(2)
-        .map(|pair| spec_changes(&pair[0], &pair[1]));
-    let steps: Vec<_> = steps.collect();
-    let mut by_step: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
-    for change in changes {
-        let made = later.iter().find(|made| made.path == change.path);
-        if made.is_some_and(|made| made.before == change.after || is_loss(change)) {
-            let mut steps = steps.iter();
-            let step = steps.rposition(|step| step.iter().any(|it| it.path == change.path))?;
-            by_step.entry(step).or_default().push(&change.path);
+    text: &str,
+    origin: Origin,
+    preview: &'a ApplyConfigResponse,
+    known: &'a [SpecRevision],
+) -> Vec<(&'a SpecRevision, Vec<&'a str>)> {
+    let (base, modified_ms) = match origin {
+        // To take back the latest change is what a rollback is for.
+        Origin::Revision(number) if number + 1 == preview.revision => return Vec::new(),
+        Origin::Revision(number) => (known.iter().position(|it| it.revision == number), None),
+        Origin::File { modified_ms } => {
+            let mut lines = text.lines();
+            let named = lines.find_map(|line| line.strip_prefix(BASED_ON)?.split('.').next());
+            let base = known.iter().position(|it| Some(&*label(it)) == named);
+            (base, modified_ms)
+        }
+    };
+    let is_from_elsewhere = |revision: &SpecRevision| {
+        modified_ms.is_some_and(|at_ms| at_ms < revision.at_ms)
+            // An agent up to 0.7.0 does not name the caller.
+            || (!preview.actor.is_empty() && user(&revision.actor) != user(&preview.actor))
+    };
+    let history = history(&known[base.unwrap_or(0)..]);
+    let mut found: BTreeMap<u64, (&SpecRevision, Vec<&str>)> = BTreeMap::new();
+    for change in &preview.changes {
+        let steps = history.iter().filter_map(|(revision, made)| {
+            Some((*revision, made.iter().find(|it| it.path == change.path)?))
+        });
+        let steps: Vec<_> = steps.collect();
+        let (Some((_, first)), Some((latest, _))) = (steps.first(), steps.last()) else {
+            continue;
+        };
+        let is_back_at_base = base.is_some() && (first.before == change.after || is_loss(change));
+        let had_value = steps.iter().any(|(_, made)| made.before == change.after);
+        if is_back_at_base || (had_value && is_from_elsewhere(latest)) {
+            let entry = found.entry(latest.revision);
+            entry.or_insert((latest, Vec::new())).1.push(&change.path);
         }
     }
-    let found = by_step
-        .into_iter()
-        .map(|(at, paths)| (&since[at + 1], paths));
-    Some(found.collect())
+    found.into_values().collect()
+}
+
+/// What each revision after the first has changed. A revision that this version cannot read counts
+/// as a part of the next one.
+fn history(revisions: &[SpecRevision]) -> Vec<(&SpecRevision, Vec<SpecChange>)> {
+    let specs = revisions.iter();
+    let specs = specs.filter_map(|it| Some((it, ClusterSpec::parse_stored(&it.yaml).ok()?)));
+    let specs: Vec<_> = specs.collect();
+    let pairs = specs.windows(2);
+    pairs
+        .map(|pair| (pair[1].0, spec_changes(&pair[0].1, &pair[1].1)))
+        .collect()
+}
+
+/// An actor without the host whose agent it has called.
+fn user(actor: &str) -> &str {
+    actor.rsplit_once('@').map_or(actor, |(user, _)| user)
 }
 
 /// Lists paths without their values, which may be secret. A section that disappears from `active` stands for its fields.
@@ -177,6 +193,9 @@ mod tests {
 
     use super::*;
 
+    const PIPE: Origin = Origin::File { modified_ms: None };
+    const HASH: &str = "balancer: {method: source-hash}";
+    const LEAST: &str = "balancer: {method: least-connections}";
     const BACKUP: &str = "backup: {recipients: [age1gpvcd93nejcaet4a84s5s7w2smrpmg67qkngxjjhjya22zan0djsnt094t], targets: {a: {directory: /a}}}";
 
     /// `lines` are below `spec`, with a semicolon between them. One may replace the VIP, or begin with `apiServer`.
@@ -197,7 +216,7 @@ mod tests {
         ClusterSpec::parse(&text).unwrap_or_else(|problems| panic!("{text}{problems}"))
     }
 
-    fn history(specs: &[&str]) -> Vec<SpecRevision> {
+    fn revisions(specs: &[&str]) -> Vec<SpecRevision> {
         let revisions = (1_u32..).zip(specs).map(|(number, lines)| SpecRevision {
             revision: number.into(),
             yaml: spec(lines).to_yaml(),
@@ -207,9 +226,20 @@ mod tests {
         revisions.collect()
     }
 
-    /// The warnings for a file with these lines, which began as the text `saved`.
+    /// The warnings for a piped spec with these lines, which began as the text `saved`.
     fn reviewed(known: &[SpecRevision], saved: &str, lines: &str) -> Vec<String> {
-        let active = ClusterSpec::parse_stored(&known.last().unwrap().yaml).unwrap();
+        reviewed_from(PIPE, known, saved, lines)
+    }
+
+    /// The author of the active revision applies the spec, through another host.
+    fn reviewed_from(
+        origin: Origin,
+        known: &[SpecRevision],
+        saved: &str,
+        lines: &str,
+    ) -> Vec<String> {
+        let last = known.last().unwrap();
+        let active = ClusterSpec::parse_stored(&last.yaml).unwrap();
         let changes = spec_changes(&active, &spec(lines)).into_iter();
         let changes = changes.map(|change| ConfigChange {
             path: change.path,
@@ -217,12 +247,18 @@ mod tests {
             after: change.after,
             ..ConfigChange::default()
         });
+        let preview = ApplyConfigResponse {
+            revision: last.revision,
+            changes: changes.collect(),
+            actor: format!("{}@cp9", last.actor),
+            ..ApplyConfigResponse::default()
+        };
         let request = ApplyConfigRequest {
             spec_yaml: saved.to_owned(),
             file: "old.yaml".to_owned(),
             ..ApplyConfigRequest::default()
         };
-        warnings(&request, &changes.collect::<Vec<_>>(), known)
+        warnings(&request, origin, &preview, known)
     }
 
     #[test]
@@ -233,6 +269,7 @@ mod tests {
         let gates = "spec.controlPlane.apiServer.extraArgs.feature-gates";
         for (before, after, named) in [
             (BACKUP, "", "spec.backup"),
+            ("", "backup: {builtIn: false}", "spec.backup.builtIn"),
             (BACKUP, retention.as_str(), "spec.backup.retention.daily"),
             (
                 "addons: {coredns: {}, kubeProxy: {}}",
@@ -274,9 +311,9 @@ mod tests {
             ),
         ] {
             let expected = format!("this removes or turns off settings of cluster prod: {named}");
-            assert_eq!(reviewed(&history(&[before]), "", after), [expected]);
+            assert_eq!(reviewed(&revisions(&[before]), "", after), [expected]);
             assert_eq!(
-                reviewed(&history(&[after]), "", before),
+                reviewed(&revisions(&[after]), "", before),
                 [""; 0],
                 "{before}"
             );
@@ -284,43 +321,79 @@ mod tests {
         for other in [
             vip("leaseMs: 100"),
             flags("a: b"),
-            "balancer: {method: source-hash}".into(),
+            flags("anonymous-auth: false"),
+            "raft: {electionTimeoutMs: [3000, 6000]}".into(),
+            HASH.into(),
         ] {
-            assert_eq!(reviewed(&history(&[""]), "", &other), [""; 0], "{other}");
+            assert_eq!(reviewed(&revisions(&[""]), "", &other), [""; 0], "{other}");
         }
     }
 
     #[test]
     fn an_older_file_names_each_revision_that_it_undoes() {
-        let method = "balancer: {method: source-hash}";
-        let known = history(&["", method, &format!("{method}; {BACKUP}")]);
+        let known = revisions(&["", HASH, &format!("{HASH}; {BACKUP}")]);
         let saved = with_revision(&known[0]).replace('\n', "\r\n");
         assert_eq!(
             reviewed(&known, &saved, "metrics: {remote: true}")[1..],
             [
-                "old.yaml is older than revision 2 of 1970-01-01T00:00:02Z, and undoes what user2 changed there: spec.balancer.method",
-                "old.yaml is older than revision 3 of 1970-01-01T00:00:03Z, and undoes what user3 changed there: spec.backup",
+                "old.yaml undoes what user2 changed in revision 2 of 1970-01-01T00:00:02Z: \
+                 spec.balancer.method",
+                "old.yaml undoes what user3 changed in revision 3 of 1970-01-01T00:00:03Z: \
+                 spec.backup",
             ]
         );
         // The owner of one file has made both revisions with it, and edits it again.
-        let edited = format!("balancer: {{method: least-connections}}; {BACKUP}");
+        let edited = format!("{LEAST}; {BACKUP}");
         assert_eq!(reviewed(&known, &saved, &edited), [""; 0]);
         assert_eq!(reviewed(&known, &with_revision(&known[2]), BACKUP), [""; 0]);
     }
 
     #[test]
     fn a_revision_that_is_not_stored_is_no_evidence() {
-        let known = history(&["", "", ""]);
+        let known = revisions(&["", "", HASH]);
         let foreign = SpecRevision {
             at_ms: 77_000,
-            ..known[2].clone()
+            ..known[1].clone()
         };
         for saved in [&known[0], &foreign] {
-            let found = reviewed(&known[1..], &with_revision(saved), BACKUP);
-            assert!(
-                matches!(&found[..], [only] if only.contains("does not store")),
-                "{found:?}"
-            );
+            assert_eq!(reviewed(&known[1..], &with_revision(saved), ""), [""; 0]);
         }
+    }
+
+    #[test]
+    fn a_file_without_a_revision_may_undo_only_its_own_changes() {
+        let modified = |at_ms| Origin::File {
+            modified_ms: Some(at_ms),
+        };
+        let undoes = |origin, known: &[SpecRevision], lines: &str| {
+            let found = reviewed_from(origin, known, "", lines);
+            assert!(found.iter().all(|it| it.contains("undoes")), "{found:?}");
+            !found.is_empty()
+        };
+        let own = revisions(&["", HASH]);
+        assert!(!undoes(PIPE, &own, "") && !undoes(modified(2_500), &own, ""));
+        assert!(undoes(modified(1_500), &own, ""), "the file is unchanged");
+        assert!(!undoes(modified(1_500), &own, LEAST), "the value is new");
+
+        // The caller has made revisions 2 and 4, and a colleague revision 3.
+        let shared = revisions(&["", HASH, LEAST, LEAST]);
+        for origin in [PIPE, modified(9_000)] {
+            assert!(undoes(origin, &shared, HASH));
+            assert!(!undoes(origin, &shared, &format!("{LEAST}; {BACKUP}")));
+        }
+        let seen = with_revision(&shared[3]);
+        assert_eq!(reviewed(&shared, &seen, HASH), [""; 0]);
+        let stale = with_revision(&shared[0]);
+        assert_eq!(reviewed(&shared, &stale, HASH).len(), 1);
+    }
+
+    #[test]
+    fn a_rollback_takes_back_only_the_latest_value_without_a_question() {
+        let known = revisions(&["", HASH, LEAST]);
+        let back = |number, lines| reviewed_from(Origin::Revision(number), &known, "", lines);
+        assert_eq!(back(2, HASH), [""; 0]);
+        assert!(matches!(&back(1, "")[..], [only] if only.contains("user3")));
+        let known = revisions(&["", BACKUP]);
+        assert_eq!(reviewed_from(Origin::Revision(1), &known, "", "").len(), 1);
     }
 }
