@@ -104,9 +104,10 @@ fn spec(cluster: &Cluster, endpoint: &str, addons: &Value) -> String {
     json!({"apiVersion": "khactl.io/v1alpha1", "kind": "Cluster", "metadata": {"name": lab.name}, "spec": spec}).to_string()
 }
 
-fn configure(cluster: &Cluster, endpoint: &str, addons: &Value) {
+fn configure(cluster: &Cluster, endpoint: &str, addons: &Value, options: &[&str]) {
     cluster.write("cp2", SPEC, &spec(cluster, endpoint, addons));
-    cluster.khactl("cp2", &["config", "apply", "-f", SPEC]).ok();
+    let command = [&["config", "apply", "-f", SPEC], options].concat();
+    cluster.khactl("cp2", &command).ok();
 }
 
 fn form(cluster: &Cluster) {
@@ -201,11 +202,13 @@ fn parse(printed: &str) -> Value {
 }
 
 fn apply(cluster: &Cluster, host: &str, name: &str, text: &str) -> Outcome {
+    apply_with(cluster, host, &[name], text)
+}
+
+fn apply_with(cluster: &Cluster, host: &str, arguments: &[&str], text: &str) -> Outcome {
     cluster.write(host, FILE, text);
-    cluster.khactl(
-        host,
-        &["manifests", "apply", name, "-f", FILE, "--timeout", "3m"],
-    )
+    let command = ["manifests", "apply", "-f", FILE, "--timeout", "3m"];
+    cluster.khactl(host, &[&command, arguments].concat())
 }
 
 /// `name=state` of each object, sorted.
@@ -321,7 +324,7 @@ fn a_foreign_object_is_kept_until_it_is_taken_over(cluster: &Cluster) {
             "--from-literal=Corefile=mine",
         ])
         .ok();
-    configure(cluster, NAME, &json!({"kubeProxy": {}, "coredns": {}}));
+    configure(cluster, NAME, &json!({"kubeProxy": {}, "coredns": {}}), &[]);
     until("the kept ConfigMap is reported", SOON, || {
         let mut advisories = cluster.leaders_status()?.advisories.into_iter();
         advisories.find(|found| {
@@ -345,6 +348,7 @@ fn a_foreign_object_is_kept_until_it_is_taken_over(cluster: &Cluster) {
         cluster,
         NGINX,
         &json!({"kubeProxy": {}, "coredns": {}, "takeOver": true}),
+        &[],
     );
     await_field(
         cluster,
@@ -382,6 +386,7 @@ fn a_foreign_object_is_kept_until_it_is_taken_over(cluster: &Cluster) {
         cluster,
         NGINX,
         &json!({"kubeProxy": {}, "coredns": {"enabled": false}}),
+        &["--yes"],
     );
     until("the add-on's set is gone", SOON, || {
         (!cluster
@@ -475,7 +480,7 @@ fn a_rejected_object_does_not_stop_the_others(cluster: &Cluster) {
         )
     };
     apply(cluster, "cp1", "web", &version("blue")).ok();
-    let outcome = apply(cluster, "cp1", "web", &version("green"));
+    let outcome = apply_with(cluster, "cp1", &["web", "--yes"], &version("green"));
     assert!(
         outcome.refused_with("KHA0932").wrong.contains("immutable"),
         "{outcome}"
@@ -485,7 +490,9 @@ fn a_rejected_object_does_not_stop_the_others(cluster: &Cluster) {
         ["blue=pruning", "green=applied", "web=failed"]
     );
     cluster.await_problem("KHA3203");
-    let deleted = cluster.khactl("cp3", &["manifests", "delete", "web"]).ok();
+    let deleted = cluster
+        .khactl("cp3", &["manifests", "delete", "web", "--yes"])
+        .ok();
     assert_eq!(
         states(&deleted),
         ["blue=pruned", "green=pruned", "web=pruned"]
@@ -522,7 +529,7 @@ fn a_large_set_is_stored_in_chunks(cluster: &Cluster) {
     let deleted = cluster
         .khactl(
             "cp3",
-            &["manifests", "delete", "large", "--prune-protected"],
+            &["manifests", "delete", "large", "--prune-protected", "--yes"],
         )
         .ok();
     assert!(
@@ -615,7 +622,9 @@ fn a_new_leader_repairs_drift_and_prunes(cluster: &Cluster) {
 
     published::a_new_leader_does_not_rerun_the_job(cluster, &other);
 
-    let deleted = cluster.khactl(&other, &["manifests", "delete", "app"]).ok();
+    let deleted = cluster
+        .khactl(&other, &["manifests", "delete", "app", "--yes"])
+        .ok();
     assert_eq!(
         states(&deleted),
         [

@@ -49,6 +49,7 @@ pub(crate) async fn apply(
         &request.name,
         package,
         request.prune_protected,
+        request.expected_revision,
         nonce,
     );
     stored.await.map_err(|r| r.with_context(APPLY))
@@ -72,6 +73,7 @@ pub(crate) async fn delete(
         &request.name,
         Package::default(),
         request.prune_protected,
+        None,
         nonce,
     );
     stored.await.map_err(|r| r.with_context(DELETE))

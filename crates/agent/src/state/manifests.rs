@@ -18,32 +18,65 @@ const CONTEXT: &str = "store manifests";
 /// Makes a package the content of a set, unless it is already. An empty package deletes the set. `nonce` is random.
 ///
 /// # Errors
-/// A limit is exceeded, another set declares one of the objects, or there is no quorum.
+/// A limit is exceeded, another set declares one of the objects, the set has another revision than
+/// `expected`, or there is no quorum.
 pub(crate) async fn store(
     cluster: &Cluster,
     actor: &str,
     name: &str,
     package: Package,
     prune_protected: bool,
+    expected: Option<u64>,
     nonce: [u8; NONCE_BYTES],
 ) -> Result<ChangeManifestsResponse, AgentError> {
-    if is_stored(cluster, name, &package, prune_protected) {
-        let present = cluster.state().manifests.sets.get(name).cloned();
-        return Ok(ChangeManifestsResponse {
-            revision: present.map_or(0, |set| set.revision),
-            changed: false,
-        });
+    let present = || {
+        cluster
+            .state()
+            .manifests
+            .sets
+            .get(name)
+            .map(|it| it.revision)
+    };
+    let already_stored = |changed| {
+        is_stored(cluster, name, &package, prune_protected).then(|| ChangeManifestsResponse {
+            revision: present().unwrap_or(0),
+            changed,
+        })
+    };
+    if let Some(answer) = already_stored(false) {
+        return Ok(answer);
     }
+    let based_on = match (expected, present()) {
+        (Some(expected), Some(present)) if expected != present => return Err(set_changed(name)),
+        (Some(_), Some(present)) => present,
+        _ => 0,
+    };
     let set = ManifestSet {
         payload: seal(cluster, name, nonce, &package.bytes)?.as_str().into(),
-        objects: package.objects,
+        objects: package.objects.clone(),
         prune_protected,
         ..ManifestSet::default()
     };
-    Ok(ChangeManifestsResponse {
-        revision: store_sealed(cluster, actor, name, &set).await?,
-        changed: true,
-    })
+    match activate(cluster, actor, name, &set, based_on).await {
+        // A proposal that is repeated after a leader change finds its own revision.
+        Err(error) if error.code == codes::STEP_OUTDATED => {
+            cluster.barrier_for(CONTEXT).await?;
+            already_stored(true).ok_or_else(|| set_changed(name))
+        }
+        outcome => outcome.map(|revision| ChangeManifestsResponse {
+            revision,
+            changed: true,
+        }),
+    }
+}
+
+fn set_changed(name: &str) -> AgentError {
+    AgentError::new(
+        codes::SET_CHANGED,
+        CONTEXT,
+        format!("the set {name} has changed meanwhile"),
+        "compare it with `khactl manifests diff`, then run the command again; nothing was changed",
+    )
 }
 
 /// Whether storing this content would change nothing.

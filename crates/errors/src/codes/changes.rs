@@ -162,5 +162,8 @@ sections! {
         PREVIEW_UNAVAILABLE = "KHA2412",
             "A dry run or a diff needs the Kubernetes API, which does not answer.",
             "See `khactl status`, then run the command again.";
+        SET_CHANGED = "KHA2413",
+            "Someone else changed the set while this change was being made. Nothing was changed.",
+            "Compare it with `khactl manifests diff`, then run the command again.";
     }
 }

@@ -17,6 +17,9 @@ pub enum ManifestsCommand {
         /// What to read
         #[command(flatten)]
         input: ManifestsInput,
+        /// Confirm that objects leave the set, or move to another namespace
+        #[arg(long)]
+        yes: bool,
         /// How to prune and wait
         #[command(flatten)]
         options: ManifestsOptions,
@@ -59,7 +62,7 @@ pub enum ManifestsCommand {
         /// Leave every object in the cluster, for another tool to manage
         #[arg(long, conflicts_with = "prune_protected")]
         keep_objects: bool,
-        /// Do not ask on a terminal
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
         /// How to prune and wait

@@ -4,6 +4,7 @@ mod files;
 mod follow;
 mod preview;
 mod render;
+mod review;
 
 use khactl_errors::{chain, codes};
 use khactl_kube::manifest;
@@ -15,7 +16,6 @@ use khactl_proto::v1::{
 use serde_json::json;
 
 use crate::cli::{Format, ManifestsCommand};
-use crate::commands::confirmation::confirm_final;
 use crate::connection::Agent;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
@@ -37,6 +37,7 @@ pub(super) async fn run(
         ManifestsCommand::Apply {
             name,
             input,
+            yes,
             options,
         } => {
             let (package, hooks) = files::read(APPLY, input)?;
@@ -44,11 +45,16 @@ pub(super) async fn run(
             if options.dry_run {
                 return preview::run(agent, change, &hooks, output).await;
             }
+            let expected_revision = if *yes {
+                None
+            } else {
+                Some(review::apply(agent, name, &package.objects, output).await?)
+            };
             let request = ApplyManifestsRequest {
                 name: name.clone(),
                 objects: change.objects.clone(),
                 prune_protected: options.prune_protected,
-                expected_revision: None,
+                expected_revision,
             };
             let answer = agent.connect().await?.apply_manifests(request).await;
             let stored = answer.map_err(|status| failure(agent, APPLY, &status))?;
@@ -88,9 +94,8 @@ pub(super) async fn run(
             if options.dry_run {
                 return preview::run(agent, change, &[], output).await;
             }
-            if !yes && output.is_interactive() {
-                let what = format!("This deletes the objects of the set {name}");
-                confirm_final(agent, DELETE, &what, name).await?;
+            if !yes {
+                review::delete(agent, name, output).await?;
             }
             let request = DeleteManifestsRequest {
                 name: name.clone(),

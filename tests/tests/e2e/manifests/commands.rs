@@ -1,5 +1,6 @@
 //! The life of a rendered chart: previewed, installed, changed while paused, and handed over.
 
+use khactl_errors::codes;
 use khactl_tests::{Cluster, Outcome, SOON};
 use serde_json::{Value, json};
 
@@ -14,6 +15,7 @@ const CHART: &str = "
 
 pub(crate) fn check(cluster: &Cluster) {
     a_chart_is_previewed_and_installed(cluster);
+    nothing_leaves_a_set_without_a_confirmation(cluster);
     a_change_waits_for_resume(cluster);
     a_set_is_handed_over(cluster);
     another_namespace_keeps_a_cluster_scoped_object(cluster);
@@ -80,6 +82,36 @@ fn a_chart_is_previewed_and_installed(cluster: &Cluster) {
     with_file(cluster, "apply copy --dry-run", &stored).refused_with("KHA2403");
 }
 
+fn nothing_leaves_a_set_without_a_confirmation(cluster: &Cluster) {
+    let revision = || parse(&manifests(cluster, "list chart").ok())["sets"][0]["revision"].take();
+    let before = revision();
+    let (settings, _) = CHART.split_once("---").expect("several objects");
+    for (outcome, named) in [
+        (with_file(cluster, "apply chart", CHART), "`-n shop`"),
+        (
+            with_file(cluster, "apply chart -n shop", settings),
+            "Secret shop/chart-login",
+        ),
+        (manifests(cluster, "delete chart"), "the set chart"),
+    ] {
+        let refusal = outcome.refused_with(codes::NOT_CONFIRMED);
+        assert!(refusal.wrong.contains(named), "{refusal:?}");
+    }
+    assert_eq!(revision(), before);
+
+    // The answer is typed only after someone else has changed the set.
+    cluster.write("cp2", FILE, settings);
+    let overtaken = format!(
+        "cd /run/khactl; touch asked
+        {{ timeout 60 sh -c 'until grep -q continue asked; do sleep 0.1; done'
+           (khactl manifests pause chart; khactl manifests resume chart) >&2; echo chart; }} |
+        script -qfc 'khactl manifests apply chart -n shop -f {FILE}' asked"
+    );
+    let shown = cluster.sh("cp2", &overtaken);
+    assert!(shown.contains(codes::SET_CHANGED), "{shown}");
+    assert_eq!(field(cluster, "secret/chart-login", ".kind"), "Secret");
+}
+
 fn a_change_waits_for_resume(cluster: &Cluster) {
     let changed = CHART
         .replace("info", "warn")
@@ -134,8 +166,8 @@ fn another_namespace_keeps_a_cluster_scoped_object(cluster: &Cluster) {
     .ok();
     let before = uid();
     assert_ne!(before, "");
-    with_file(cluster, "apply pool -n absent", object).ok();
+    with_file(cluster, "apply pool -n absent --yes", object).ok();
     assert_eq!(uid(), before);
-    manifests(cluster, "delete pool").ok();
+    manifests(cluster, "delete pool --yes").ok();
     assert_eq!(uid(), "");
 }

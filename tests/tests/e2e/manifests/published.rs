@@ -3,7 +3,7 @@
 use khactl_tests::{Cluster, SOON, until};
 use serde_json::json;
 
-use super::{apply, await_field, get, parse};
+use super::{apply, apply_with, await_field, get, parse};
 
 const GUARD: &str = "validatingwebhookconfiguration/chart";
 /// With no completions to reach, the Job finishes without a Node.
@@ -53,7 +53,7 @@ pub(super) fn check(cluster: &Cluster) {
         );
         // A change to any set starts a drift check of all.
         let other = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("round-{round}")}});
-        apply(cluster, "cp1", "rounds", &other.to_string()).ok();
+        apply_with(cluster, "cp1", &["rounds", "--yes"], &other.to_string()).ok();
         await_field(
             cluster,
             "published",
@@ -82,7 +82,7 @@ pub(super) fn check(cluster: &Cluster) {
     .ok();
     cluster.await_no_problem("KHA3206");
     cluster
-        .khactl("cp1", &["manifests", "delete", "rounds"])
+        .khactl("cp1", &["manifests", "delete", "rounds", "--yes"])
         .ok();
     until("the Job has finished", SOON, || {
         (runs(cluster) > 0).then_some(())
@@ -94,7 +94,7 @@ pub(super) fn a_new_leader_does_not_rerun_the_job(cluster: &Cluster, host: &str)
     await_applied(cluster, host);
     assert_eq!(runs(cluster), 1);
     cluster
-        .khactl(host, &["manifests", "delete", "published"])
+        .khactl(host, &["manifests", "delete", "published", "--yes"])
         .ok();
     let maps = cluster.kubectl_until(&["-n", "kube-system", "get", "configmaps"], SOON);
     assert!(!maps.contains("khactl-jobs-published"), "{maps}");

@@ -50,7 +50,9 @@ pub(super) fn check(cluster: &Cluster, webhook: &Webhook) {
             statuses.iter().all(|status| status == "firing"),
             "{set}: {statuses:?}"
         );
-        cluster.khactl(next, &["manifests", "delete", set]).ok();
+        cluster
+            .khactl(next, &["manifests", "delete", set, "--yes"])
+            .ok();
         await_alert(set, false);
     }
 

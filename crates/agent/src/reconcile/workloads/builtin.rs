@@ -254,6 +254,7 @@ pub(crate) async fn store(
         name,
         rendered.package,
         false,
+        None,
         issue::entropy()?,
     )
     .await?;
