@@ -41,7 +41,7 @@ pub enum UpgradeCommand {
         /// Check that every host supports the level, and change nothing
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask for confirmation on a terminal
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },

@@ -1,7 +1,5 @@
 //! `khactl upgrade features`.
 
-use std::io::{self, IsTerminal};
-
 use khactl_errors::codes;
 use khactl_proto::v1::{UpgradeFeaturesRequest, UpgradeFeaturesResponse};
 use serde::Serialize;
@@ -34,7 +32,8 @@ const AUTOMATIC_ACTIONS: [(u32, &str); 3] = [
         7,
         "From feature level 7, every control-plane host keeps a backup of up to 4 GiB in its data \
          directory. To turn this off, set `spec.backup.builtIn: false` with `khactl config edit` \
-         after the level is raised.",
+         after the level is raised. A deleted local volume stays in a trash on its node for seven \
+         days; `khactl trash purge` empties it sooner.",
     ),
 ];
 
@@ -86,7 +85,7 @@ pub(super) async fn run(
     yes: bool,
     output: Output,
 ) -> Result<(), Failure> {
-    if !dry_run && !yes && io::stdin().is_terminal() {
+    if !dry_run && !yes {
         let planned = Outcome::new(ask(agent, true).await?, true);
         if planned.level > planned.previous_level {
             let warning = format!(
