@@ -1,7 +1,7 @@
 ---
 namespace: khactl
 name: cluster
-version: 1.6.0
+version: 1.7.0
 readme: README.md
 authors:
   - The khactl developers

@@ -29,9 +29,17 @@
           register: listed
           changed_when: false
 
+        # The new machine answers at the address of the destroyed one, which therefore cannot be
+        # fenced. Its stateful Pods (KHA4633) are released after the removal.
         - name: Remove the machine of the same name
-          ansible.builtin.command:
-            argv: [khactl, remove, "{{ inventory_hostname }}", --yes, --timeout, "{{ khactl_timeout_seconds }}s"]
+          khactl.cluster.sh:
+            cmd: |
+              remove() {
+                khactl remove {{ inventory_hostname }} --yes --timeout {{ khactl_timeout_seconds }}s "$@"
+              }
+              output=$(remove 2>&1) && exit
+              echo "$output"
+              echo "$output" | grep -q KHA4633 && remove --force && remove --powered-off
           throttle: 1
           changed_when: true
           when: inventory_hostname in (listed.stdout | from_json)['nodes' if is_node else 'hosts'] | map(attribute='name')

@@ -31,7 +31,7 @@ khactl_hosts:
     khactl_bundle_source: /srv/khactl/v1.36.7.tar.gz
     # khactl_bundle_digest: 64 hexadecimal digits
     # Or, where the first host reaches the release sites, these in its place:
-    # khactl_etcd_version: v3.6.17
+    # khactl_etcd_version: v3.6.18
     # khactl_bundle_mirror: https://mirror.example.org
     # khactl_bundle_proxy: http://proxy.example.org:3128
     # To run Pods on these hosts. The first host downloads the node bundle, unless you set khactl_nodes_bundle_source.

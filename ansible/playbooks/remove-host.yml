@@ -2,7 +2,8 @@
 # Takes one host out of its cluster and cleans it: -e khactl_leaving=cp3, its name in the inventory. A host that is
 # reached leaves in order; one that is not is removed for good by the others. What would lower the number of
 # losses that the cluster bears is refused with the numbers, unless -e khactl_force=true. Its logs go too, unless
-# -e khactl_keep_logs=true.
+# -e khactl_keep_logs=true. -e khactl_powered_off=true confirms that the host is off, so that its
+# stateful Pods can start elsewhere.
 #
 # In plays that reach for the host that goes an unreachable one is no error, so these have no any_errors_fatal, which would
 # make it one again.
@@ -133,7 +134,9 @@
 
         - name: Remove a host that could not leave
           ansible.builtin.command:
-            cmd: "khactl remove {{ khactl_name }} --yes{{ ' --force' if khactl_force | default(false) | bool else '' }}"
+            argv: "{{ ['khactl', 'remove', khactl_name, '--yes']
+              + (['--force'] if khactl_force | default(false) | bool else [])
+              + (['--powered-off'] if khactl_powered_off | default(false) | bool else []) }}"
           changed_when: true
           run_once: true
           when: khactl_name in (khactl_status.stdout | from_json).hosts | map(attribute='name')

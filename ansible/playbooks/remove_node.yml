@@ -1,6 +1,7 @@
 ---
 # Drains, removes and resets a host of khactl_managed_nodes: -e khactl_leaving=n1, its name in the inventory. -e khactl_force=true skips
-# the drain. An unreachable node is removed, and not reset.
+# the drain. An unreachable node is removed, and not reset. -e khactl_powered_off=true confirms that
+# it is off, so that its stateful Pods can start elsewhere.
 - name: Remove the node from the cluster
   hosts: khactl_hosts
   gather_facts: false
@@ -27,7 +28,8 @@
 
     - name: Drain and remove the node
       ansible.builtin.command:
-        argv: "{{ ['khactl', 'remove', khactl_name, '--yes'] + (['--force'] if khactl_force | default(false) | bool else []) }}"
+        argv: "{{ ['khactl', 'remove', khactl_name, '--yes'] + (['--force'] if khactl_force | default(false) | bool else [])
+          + (['--powered-off'] if khactl_powered_off | default(false) | bool else []) }}"
       delegate_to: "{{ khactl_via or inventory_hostname }}"
       register: khactl_removed
       changed_when: true

@@ -39,6 +39,8 @@ khactl_role: control-plane
 khactl_security: {}
 khactl_spec: {}
 khactl_apply_config: true
+khactl_confirm_spec: false
+khactl_skip_unconfirmed_spec: false
 khactl_found: true
 khactl_found_limited: false
 khactl_token_ttl: 10m

@@ -68,7 +68,7 @@ argument_specs:
         type: str
         default: ""
         description:
-          - The etcd version, such as v3.6.17, for a bundle that one host creates from upstream releases. Only that host needs access to the Internet or
+          - The etcd version, such as v3.6.18, for a bundle that one host creates from upstream releases. Only that host needs access to the Internet or
             a mirror. Ignored if khactl_bundle_source is set.
       khactl_bundle_mirror:
         type: str
@@ -197,6 +197,18 @@ argument_specs:
         type: bool
         default: true
         description: Whether to apply a spec that differs from the active one. Changes to immutable fields are rejected.
+      khactl_confirm_spec:
+        type: bool
+        default: false
+        description: >-
+          Confirms a spec that removes or turns off a setting, or undoes a change that was made
+          without the inventory. Pass it with -e for one run.
+      khactl_skip_unconfirmed_spec:
+        type: bool
+        default: false
+        description: >-
+          Whether a run keeps the active spec and continues, instead of failing, if its own spec
+          needs khactl_confirm_spec.
       khactl_found:
         type: bool
         default: true

@@ -37,16 +37,22 @@
   changed_when: false
   when: khactl_compared is not skipped
 
+- name: Require a confirmation
+  ansible.builtin.import_tasks: confirm.yml
+
+- name: Show what the spec removes, turns off or undoes
+  ansible.builtin.debug:
+    msg: "{{ khactl_spec_warnings
+      + ([] if khactl_confirm_spec | bool else [khactl_spec_not_confirmed]) }}"
+  when: khactl_spec_warnings | length > 0
+
+# Releases that give no warnings may not know --yes.
 - name: Apply the new spec
   ansible.builtin.command:
-    argv: [khactl, config, apply, -f, /etc/khactl/cluster.yaml]
-  register: khactl_applied
+    argv: "{{ ['khactl', 'config', 'apply', '-f', '/etc/khactl/cluster.yaml']
+      + (['--yes'] if khactl_spec_warnings | length > 0 else []) }}"
   changed_when: true
   when:
     - khactl_difference is not skipped
     - khactl_difference.rc != 0 or (khactl_difference.stdout | from_json).changes | length > 0
-
-- name: Show what the new spec removes or turns off
-  ansible.builtin.debug:
-    msg: "{{ khactl_applied.stderr_lines }}"
-  when: khactl_applied.stderr | default('') | length > 0
+    - khactl_confirm_spec | bool or khactl_spec_warnings | length == 0

@@ -11,7 +11,8 @@
     khactl_unsupported_level: >-
       {{ 1 if khactl_version is version('0.2.0', '<') else 2 if khactl_version is version('0.3.0', '<')
          else 3 if khactl_version is version('0.4.0', '<') else 4 if khactl_version is version('0.5.0', '<')
-         else 5 if khactl_version is version('0.6.0', '<') else 6 if khactl_version is version('0.7.0', '<') else 7 }}
+         else 5 if khactl_version is version('0.6.0', '<') else 6 if khactl_version is version('0.7.0', '<')
+         else 7 if khactl_version is version('0.8.0', '<') else 8 }}
   delegate_to: "{{ item }}"
   loop: "{{ groups['khactl_hosts'] }}"
   register: khactl_raised
@@ -19,7 +20,7 @@
   failed_when: false
   check_mode: false
   ignore_unreachable: true
-  when: khactl_version is version('0.7.0', '<')
+  when: khactl_version is version('0.8.0', '<')
 
 - name: Refuse a downgrade below the cluster's feature level
   ansible.builtin.assert:

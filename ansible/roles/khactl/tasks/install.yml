@@ -16,16 +16,22 @@
     - khactl_has.member | length > 0
     - khactl_version not in ['', khactl_has.member]
 
+- name: Choose the defaults that only a new cluster gets
+  ansible.builtin.include_tasks: kept_settings.yml
+  when: khactl_nodes_enabled | bool
+
+- name: Review the spec before any member is changed
+  ansible.builtin.include_tasks: review.yml
+  when:
+    - khactl_applies_spec | default(false) | bool
+    - khactl_has.member | length > 0
+
 - name: Open the firewall
   ansible.builtin.include_tasks: firewalld.yml
   vars:
     khactl_firewalld_services: "{{ ['khactl'] + (['khactl-node'] if khactl_role != 'witness'
       and (khactl_spec_whole.spec.nodes is defined or khactl_control_plane_nodes | bool) else []) }}"
   when: khactl_firewalld_zone | length > 0
-
-- name: Choose the defaults that only a new cluster gets
-  ansible.builtin.include_tasks: kept_settings.yml
-  when: khactl_nodes_enabled | bool
 
 - name: Copy the files of the registries and the proxy
   ansible.builtin.include_tasks: pull_files.yml

@@ -13,6 +13,8 @@
 
     - name: Install
       ansible.builtin.include_tasks: install.yml
+      vars:
+        khactl_applies_spec: "{{ khactl_apply_config }}"
 
     - name: Read the cluster membership
       ansible.builtin.include_tasks: look.yml

@@ -64,6 +64,13 @@ khactl_spec_text: "{{ khactl_spec_whole | to_nice_yaml(indent=2, sort_keys=false
 khactl_spec_is_secret: "{{ 'files' in khactl_spec or khactl_spec.vip.onAcquire is defined }}"
 # Where to read it for who only looks: in check mode the hosts have no such file, or an older one.
 khactl_spec_seen: "{{ '/dev/stdin' if ansible_check_mode else '/etc/khactl/cluster.yaml' }}"
+# What must be confirmed, from this host's latest `khactl config diff`.
+khactl_spec_warnings: >-
+  {{ (khactl_difference.stdout | from_json).warnings | default([])
+  if khactl_difference.stdout | default('') is match('[{]') else [] }}
+khactl_spec_not_confirmed: >-
+  The inventory's spec was not applied. To keep these settings, copy them from `khactl config show`
+  into khactl_spec. To confirm the change, run once with -e khactl_confirm_spec=true.
 # Every host of the play as it is to be.
 khactl_hosts_wanted: "{{ ansible_play_hosts | map('extract', hostvars, 'khactl_self') | list }}"
 # What the play's members run.

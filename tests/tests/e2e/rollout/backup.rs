@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Command;
 
 use khactl_tests::{Hosts, Packages, Running, SOON, Version, binaries_dir};
@@ -43,6 +44,8 @@ fn playbooks_back_up_and_restore_and_the_unit_allows_a_drill() {
     let backup = hosts.status(HOST).expect("a status")["backup"].take();
     assert_eq!(backup["last_drill"]["result"], "passed", "{backup}");
 
+    a_run_keeps_what_was_turned_on_without_it(&hosts, &inventory);
+
     hosts.playbook("backup", &inventory, &[]).ok();
     let archive = fs::read_dir(&fetched)
         .expect("the directory")
@@ -70,4 +73,21 @@ fn playbooks_back_up_and_restore_and_the_unit_allows_a_drill() {
     assert_eq!(read.ok(), "Yg==");
     let left = "ls -d /var/tmp/khactl-* /run/khactl-restore* 2>/dev/null || true";
     assert_eq!(hosts.sh(HOST, left).ok(), "");
+}
+
+fn a_run_keeps_what_was_turned_on_without_it(hosts: &Hosts, inventory: &Path) {
+    let turn_on = r#"EDITOR="sed -i '/^spec:/a\  metrics: {remote: yes}'" khactl config edit"#;
+    hosts.sh(HOST, turn_on).ok();
+    let is_on = || {
+        let shown = hosts.sh(HOST, "khactl config show").ok();
+        shown.contains("remote: true")
+    };
+    let refused = hosts.playbook("site", inventory, &[]);
+    for part in ["spec.metrics.remote", "khactl_confirm_spec=true"] {
+        assert!(refused.stdout.contains(part), "{refused}");
+    }
+    assert!(!refused.is_ok() && is_on(), "{refused}");
+    let confirmed = ["-e", "khactl_confirm_spec=true"];
+    hosts.playbook("site", inventory, &confirmed).ok();
+    assert!(!is_on());
 }
