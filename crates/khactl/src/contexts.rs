@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::failure::Failure;
 use crate::user_files;
 
+#[cfg(test)]
+mod released_tests;
+
 /// The content of `contexts.yaml`. An unknown field is an error, because the next change would drop it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

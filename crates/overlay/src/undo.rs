@@ -44,3 +44,25 @@ impl Undo {
         tools::write_file(&Self::path(options), &serde_json::to_string(&undo)?).map(drop)
     }
 }
+
+#[cfg(test)]
+#[path = "../../agent/tests/released/fixture.rs"]
+mod fixture;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_records_of_the_released_versions_are_read_whole() {
+        for commit in ["82c9cdbb", "161d3b75"] {
+            let root = fixture::unpack(commit);
+            let options = Options {
+                data_dir: root.path().join("node"),
+                nested: true,
+            };
+            let undo = Undo::load(&options).unwrap().unwrap();
+            fixture::assert_lossless(&undo, &Undo::path(&options));
+        }
+    }
+}

@@ -1,8 +1,10 @@
 //! Data stored by released versions must load without loss. `released/README.md` describes how the fixtures were made.
 
+#[path = "../released/fixture.rs"]
+mod fixture;
+
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,27 +13,31 @@ use khactl_agent::ClusterMachine;
 use khactl_agent::Config;
 use khactl_agent::LocalStore;
 use khactl_backup::{
-    Catalog, Checked, Directory, Keys, Manifest, Point, Target, check_snapshot, fold, read_archive,
-    read_changes,
+    Catalog, Checked, Cutoffs, Directory, Keys, Manifest, Point, Target, check_snapshot, fold,
+    read_archive, read_changes,
 };
 use khactl_host::process::Processes;
+use khactl_model::automation::Pause;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ClusterSpec;
-use khactl_model::state::{ClusterState, Key};
+use khactl_model::state::{ClusterState, FenceStage, Held, Key, NOTE_SECRET, Note};
 use khactl_pki::SealingKey;
+use khactl_plan::nodes::RemovedNodes;
 use khactl_plan::spec::encryption::key_of;
 use khactl_plan::spec::features::spec_requirement;
 use khactl_raft::{Dial, Machine, Peer, Raft, Replica};
-use serde::Serialize;
 use serde_json::Value;
-use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
+
+use self::fixture::{assert_keeps, assert_lossless, json_in, unpack};
 
 const V0_1: &str = "7028f28";
 const V0_2: &str = "f91fb41";
 const V0_3: &str = "99def9a3";
 const V0_4: &str = "899dbb2a";
 const V0_5: &str = "0055123c";
+const V0_6: &str = "82c9cdbb";
+const V0_7: &str = "161d3b75";
 
 /// The stored host is the only member.
 struct NoPeers;
@@ -40,16 +46,6 @@ impl Dial for NoPeers {
     fn channel(&self, _: &Peer) -> Channel {
         Endpoint::from_static("http://127.0.0.1:9").connect_lazy()
     }
-}
-
-fn unpack(commit: &str) -> TempDir {
-    let directory = tempfile::tempdir().unwrap();
-    let archive = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap())
-        .join(format!("tests/released/{commit}.tar.gz"));
-    let mut tar = Command::new("tar");
-    tar.args(["--no-same-owner", "-xzf"]).arg(archive);
-    assert!(tar.current_dir(&directory).status().unwrap().success());
-    directory
 }
 
 fn store_in(data_dir: &Path) -> LocalStore {
@@ -62,38 +58,8 @@ fn store_in(data_dir: &Path) -> LocalStore {
     })
 }
 
-fn json_in(path: &Path) -> Value {
-    serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
-}
-
-/// Panics unless `now` has everything that `then` has. Later versions may add keys to objects.
-#[track_caller]
-fn assert_keeps(now: &Value, then: &Value, at: &str) {
-    match (now, then) {
-        (Value::Object(now), Value::Object(then)) => {
-            for (key, value) in then {
-                let at = format!("{at}.{key}");
-                let kept = now.get(key).unwrap_or_else(|| panic!("{at} is lost"));
-                assert_keeps(kept, value, &at);
-            }
-        }
-        (Value::Array(now), Value::Array(then)) if now.len() == then.len() => {
-            for (index, (now, then)) in now.iter().zip(then).enumerate() {
-                assert_keeps(now, then, &format!("{at}[{index}]"));
-            }
-        }
-        _ => assert_eq!(now, then, "{at}"),
-    }
-}
-
-#[track_caller]
-fn assert_lossless(read: &impl Serialize, file: &Path) {
-    let now = serde_json::to_value(read).unwrap();
-    assert_keeps(&now, &json_in(file), &file.display().to_string());
-}
-
 /// Starts consensus on a stored data directory, and compares the state with the one that the released version reaches.
-async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) {
+async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) -> Arc<ClusterState> {
     let fixture = unpack(commit);
     let data = fixture.path().join(name);
     let store = store_in(&data);
@@ -127,12 +93,14 @@ async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) {
         let count = |snapshot: &Value| snapshot["state"][list].as_object().unwrap().len();
         assert_eq!(count(&snapshot), count(&then), "{list}");
     }
-    let (level, specs) = match commit {
-        V0_1 => (0, 3),
-        V0_2 => (1, 2),
-        V0_3 => (2, 1),
-        V0_4 => (3, 1),
-        _ => (4, 1),
+    let (level, specs, spec_level) = match commit {
+        V0_1 => (0, 3, 0),
+        V0_2 => (1, 2, 1),
+        V0_3 => (2, 1, 1),
+        V0_4 => (3, 1, 1),
+        V0_5 => (4, 1, 1),
+        V0_6 => (5, 1, 4),
+        _ => (6, 1, 6),
     };
     assert_eq!((state.feature_level, state.specs.len()), (level, specs));
     for stored in &state.specs {
@@ -140,10 +108,44 @@ async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) {
         assert_eq!(written, &*stored.yaml);
         assert_eq!(
             spec_requirement(&written).map_or(0, |found| found.level),
-            level.min(1)
+            spec_level
         );
     }
     assert_unseals(&state, &store.sealing_key().await.unwrap());
+    state
+}
+
+/// Replays a cluster with nodes, and checks that none of its parts is empty or unreadable.
+async fn assert_replays_with_nodes(commit: &str, name: &str, has_snapshot: bool) {
+    let state = assert_replays(commit, name, has_snapshot).await;
+    assert!(state.nodes.records.keys().eq(["n1", "n2"]));
+    assert_eq!(state.nodes.fencing.fences["n2"].stage, FenceStage::Off);
+    assert_eq!(state.nodes.pools.nodes["n1"].pool, "batch");
+    assert!(state.users.keys().eq(["alice"]));
+
+    assert_reads_note::<Cutoffs>(&state);
+    assert_reads_note::<Held>(&state);
+    assert_reads_note::<Pause>(&state);
+    assert_reads_note::<RemovedNodes>(&state);
+    let notes = state.secrets.keys();
+    assert_eq!(
+        notes.filter(|name| name.starts_with(NOTE_SECRET)).count(),
+        4
+    );
+
+    // That release took `null` for a text. A change validates the stored spec as a new one.
+    let spec = ClusterSpec::parse(&state.specs[0].yaml).unwrap();
+    let pool = &spec.nodes.as_ref().unwrap().pools["unused"];
+    assert_eq!(pool.kubelet.as_ref().unwrap().extra_args["vmodule"], "null");
+}
+
+/// A note that cannot be read would silently become its default.
+#[track_caller]
+fn assert_reads_note<T: Note>(state: &ClusterState) {
+    let then = serde_json::from_str(&state.secrets[&T::secret_name()].public_pem).unwrap();
+    assert_ne!(then, serde_json::to_value(T::default()).unwrap());
+    let now = serde_json::to_value(state.note::<T>()).unwrap();
+    assert_keeps(&now, &then, T::NAME);
 }
 
 /// Every key opens, also the second ones of a rotation, which are sealed under the plain name.
@@ -244,8 +246,9 @@ async fn a_target_without_a_lineage_restores_each_time_across_its_key_changes() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_target_with_a_lineage_restores_each_time_across_its_key_changes() {
-    assert_restores_each_time(V0_4).await;
-    assert_restores_each_time(V0_5).await;
+    for commit in [V0_4, V0_5, V0_6, V0_7] {
+        assert_restores_each_time(commit).await;
+    }
 }
 
 async fn assert_restores_each_time(commit: &str) {
@@ -275,6 +278,20 @@ async fn assert_restores_each_time(commit: &str) {
         let mut changes = read_changes(&at(secret)).unwrap().map(Result::unwrap);
         let newest = changes.find(|change| change.key.starts_with(b"/registry/secrets/default/"));
         assert!(newest.unwrap().key.ends_with(secret.as_bytes()), "{secret}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_with_nodes_and_notes_replays_to_the_same_state() {
+    for commit in [V0_6, V0_7] {
+        assert_replays_with_nodes(commit, "log", false).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_with_nodes_and_notes_gives_the_same_state() {
+    for commit in [V0_6, V0_7] {
+        assert_replays_with_nodes(commit, "snapshot", true).await;
     }
 }
 
