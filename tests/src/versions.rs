@@ -29,6 +29,8 @@ pub enum Version {
     V0_5,
     /// The release of feature level 5.
     V0_6,
+    /// The release of feature level 6.
+    V0_7,
     /// The one under test.
     Current,
 }
@@ -43,6 +45,7 @@ impl Version {
             Self::V0_4 => "0.4.0",
             Self::V0_5 => "0.5.0",
             Self::V0_6 => "0.6.0",
+            Self::V0_7 => "0.7.0",
             Self::Current => env!("CARGO_PKG_VERSION"),
         }
     }
@@ -56,6 +59,7 @@ impl Version {
             Self::V0_4 => released_binaries("899dbb2a"),
             Self::V0_5 => released_binaries("0055123c"),
             Self::V0_6 => released_binaries("82c9cdbb"),
+            Self::V0_7 => released_binaries("161d3b75"),
             Self::Current => binaries_dir(),
         }
     }

@@ -1,6 +1,7 @@
 //! A cluster of released binaries is upgraded host by host under a writer, and can go back until its feature level is raised.
 
 mod backups;
+mod defaults;
 mod khavip;
 mod nodes;
 
@@ -134,7 +135,9 @@ fn a_cluster_of_0_3_is_upgraded_host_by_host_and_downgrades_end_with_level_3() {
         let output = raise(option).ok();
         assert!(output.contains("spec.failover.impairedHosts"), "{output}");
     }
-    apply(cluster, "cp1", &avoid.replace("avoid", "report")).ok();
+    let report = cluster.spec().yaml() + &avoid.replace("avoid", "report");
+    cluster.write("cp1", SPEC, &report);
+    cluster.sh("cp1", &format!("khactl config apply --yes -f {SPEC}"));
     the_released_version_refuses_the_raised_log(&mixed, Version::V0_3);
     assert_eq!(cluster.component_pids("cp2"), before);
     writer.await_writes(WRITES);
@@ -171,6 +174,11 @@ fn the_vip_never_has_two_holders_beside_0_5() {
 #[test]
 fn the_vip_never_has_two_holders_beside_0_6() {
     the_vip_moves_between_versions("e2emixedvip6", Version::V0_6);
+}
+
+#[test]
+fn the_vip_never_has_two_holders_beside_0_7() {
+    the_vip_moves_between_versions("e2emixedvip7", Version::V0_7);
 }
 
 fn the_vip_moves_between_versions(name: &str, released: Version) {
@@ -439,7 +447,8 @@ fn replace(mixed: &MixedCluster, host: &str, version: Version) {
         pids.remove("khavip");
         pids
     };
-    let before = others();
+    let khavip = || cluster.component_pids(host).remove("khavip");
+    let (before, former_khavip) = (others(), khavip());
     let has_same_number = cluster
         .vip_status(host)
         .is_some_and(|status| status.version == version.number());
@@ -448,6 +457,10 @@ fn replace(mixed: &MixedCluster, host: &str, version: Version) {
         // As its package does; the current khad replaces a khavip of another version by itself.
         cluster.host(host).signal("khavip", Signal::TERM);
     }
+    // An unreleased build has the version number of the last release.
+    until("khavip is replaced", SOON, || {
+        khavip().filter(|pids| Some(pids) != former_khavip.as_ref())
+    });
     await_version(cluster, host, version);
     until("the lease is whole", SOON, || cluster.whole_lease(HOSTS));
     cluster.await_ready(HOSTS);

@@ -32,6 +32,11 @@ fn backups_of_0_6_restore_and_that_version_opens_the_restored_cluster() {
     restore_and_return("e2eoldbak6", Version::V0_6);
 }
 
+#[test]
+fn backups_of_0_7_restore_and_that_version_opens_the_restored_cluster() {
+    restore_and_return("e2eoldbak7", Version::V0_7);
+}
+
 fn restore_and_return(name: &str, released: Version) {
     let mixed = MixedCluster::boot(name, 2, released);
     let cluster = &mixed.cluster;

@@ -42,6 +42,11 @@ fn a_cluster_of_0_6_with_fencing_and_a_service_at_the_vip_is_upgraded_and_no_pod
     upgrade_with_applications("e2eupnodes6", Version::V0_6);
 }
 
+#[test]
+fn a_cluster_of_0_7_with_fencing_and_a_service_at_the_vip_is_upgraded_and_no_pod_restarts() {
+    upgrade_with_applications("e2eupnodes7", Version::V0_7);
+}
+
 fn upgrade_with_applications(name: &str, released: Version) {
     let mixed = MixedCluster::boot_with_nodes(name, HOSTS, 2, released);
     let cluster = &mixed.cluster;

@@ -1,0 +1,109 @@
+//! A cluster of 0.7.0 can go back until feature level 7, which starts the built-in backup.
+
+use khactl_errors::codes;
+use khactl_model::state::SUPPORTED_LEVEL;
+use khactl_tests::{
+    Availability, Cluster, LONG, MayFail, MixedCluster, SOON, Version, Writer, until,
+};
+use serde_json::Value;
+
+use super::{HOSTS, WRITES, apply, lead, replace, the_released_version_refuses_the_raised_log};
+
+const DECLINED: &str = "  backup: {builtIn: false}\n";
+
+#[test]
+fn a_cluster_of_0_7_is_upgraded_host_by_host_and_gets_the_built_in_backup_with_level_7() {
+    let mixed = MixedCluster::boot("e2eupgrade7", HOSTS, Version::V0_7);
+    let cluster = &mixed.cluster;
+    cluster.form(&cluster.spec());
+    let writer = Writer::start(cluster);
+    let availability = Availability::start(cluster);
+    let steps: [fn(&MixedCluster); 4] = [
+        the_level_waits_for_the_last_host,
+        a_downgraded_host_leads,
+        the_level_starts_the_backup_and_restarts_nothing,
+        |mixed| the_released_version_refuses_the_raised_log(mixed, Version::V0_7),
+    ];
+    for step in steps {
+        step(&mixed);
+        writer.await_writes(WRITES);
+    }
+    availability.assert("the upgrade", MayFail::AT_MOVES);
+    assert_eq!(writer.verify(cluster).1, [""; 0], "acknowledged and lost");
+}
+
+fn the_level_waits_for_the_last_host(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    for host in ["cp1", "cp2"] {
+        replace(mixed, host, Version::Current);
+    }
+    for leader in ["cp3", "cp1"] {
+        lead(cluster, leader, HOSTS);
+        cluster.step(&format!("level 7 waits for cp3 while {leader} leads"));
+        let refusal = apply(cluster, "cp1", DECLINED).refused_with(codes::FEATURE_LEVEL_TOO_LOW);
+        assert!(refusal.advice.contains("cp3 (khad 0.7.0)"), "{refusal:?}");
+        cluster
+            .khactl("cp1", &["upgrade", "features", "--yes"])
+            .refused_with(codes::FEATURE_LEVEL_UNSUPPORTED);
+        assert_eq!(built_in(cluster, "cp1"), None);
+    }
+}
+
+/// cp1 leads, and runs the current version.
+fn a_downgraded_host_leads(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    cluster.step("a downgraded host reads the change that a new leader has written");
+    apply(cluster, "cp1", "    scheduler: {extraArgs: {v: '1'}}\n").ok();
+    cluster.await_rollout(HOSTS);
+    let written = cluster.active_spec("cp1");
+    replace(mixed, "cp2", Version::V0_7);
+    lead(cluster, "cp2", HOSTS);
+    assert_eq!(cluster.active_spec("cp2"), written);
+}
+
+fn the_level_starts_the_backup_and_restarts_nothing(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    for host in ["cp2", "cp3"] {
+        replace(mixed, host, Version::Current);
+    }
+    let hosts = ["cp1", "cp2", "cp3"];
+    let raise = |option| cluster.khactl("cp1", &["upgrade", "features", option]);
+    until("every host reports the highest level", SOON, || {
+        raise("--dry-run").is_ok().then_some(())
+    });
+    for host in hosts {
+        assert_eq!(built_in(cluster, host), None, "{host}");
+    }
+
+    cluster.step("raising the level announces the built-in backup, and starts it");
+    let pids = || hosts.map(|host| cluster.component_pids(host));
+    let before = pids();
+    for option in ["--dry-run", "--yes"] {
+        let output = raise(option).ok();
+        assert!(output.contains("spec.backup.builtIn"), "{output}");
+    }
+    for host in hosts {
+        until(&format!("{host} lists a full backup"), LONG, || {
+            built_in(cluster, host)?["fulls"].get(0).map(drop)
+        });
+    }
+    cluster.await_status("the level is raised, and no restart is due", |status| {
+        status.feature_level == SUPPORTED_LEVEL && status.waiting.is_empty()
+    });
+    cluster.await_ready(HOSTS);
+    assert_eq!(pids(), before, "a component restarted");
+}
+
+/// The built-in target in the host's `khactl backup list`.
+#[track_caller]
+fn built_in(cluster: &Cluster, host: &str) -> Option<Value> {
+    let listed = cluster.khactl(host, &["backup", "list"]);
+    if !listed.is_ok() {
+        listed.refused_with(codes::TARGET_NOT_FOUND);
+        return None;
+    }
+    let listings: Vec<Value> = serde_json::from_str(&listed.stdout).expect("a list");
+    listings
+        .into_iter()
+        .find(|listing| listing["target"] == "builtIn")
+}
