@@ -36,6 +36,8 @@ struct Tender {
     scanned_at_ms: Option<u64>,
     /// Why the last scan's leftovers could not be deleted.
     error: Option<NodeError>,
+    /// The last volume that could not be deleted, while it is in the trash.
+    stuck: Option<(String, NodeError)>,
 }
 
 pub(crate) async fn run(node: Arc<Node>) {
@@ -52,7 +54,8 @@ pub(crate) async fn run(node: Arc<Node>) {
             return;
         };
         tender = returned;
-        node.set_error("trash", marked.err().or_else(|| tender.error.clone()));
+        let stuck = tender.stuck.clone().map(|(_, error)| error);
+        node.set_error("trash", marked.err().or(stuck).or_else(|| tender.error.clone()));
         let held = tender.keeper.gate.held_back(now_ms());
         automation::report_held_back(&node, held, is_own_action);
         if tender.keeper.ages != saved && now_ms() >= saved_at_ms + SAVE_INTERVAL_MS {
@@ -73,6 +76,7 @@ pub(crate) fn is_own_action(name: &str) -> bool {
 impl Tender {
     fn pass(&mut self, node: &Node) -> Result<()> {
         let root = node.config.volumes();
+        self.stuck.take_if(|(path, _)| crate::tool::is_missing(path));
         if !root.exists() {
             (self.keeper.ages, self.error) = (Ages::default(), None);
             return Ok(());
@@ -111,7 +115,10 @@ impl Tender {
             match files::delete(&path) {
                 Ok(true) => claims.push(names(&path).map_or(path.clone(), |(_, claim)| claim)),
                 Ok(false) => {}
-                Err(error) => self.error = Some(not_deleted(&error)),
+                Err(error) => {
+                    self.keeper.ages.restart(&path);
+                    self.stuck = Some((path, not_deleted(&error)));
+                }
             }
         }
         self.keeper.gate.finished(&permit, now_ms());

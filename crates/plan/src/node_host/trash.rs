@@ -116,6 +116,11 @@ impl Ages {
         self.0 = aged.collect();
     }
 
+    /// Makes a volume that cannot be deleted the youngest, so that it does not block the others.
+    pub fn restart(&mut self, path: &str) {
+        self.0.remove(path);
+    }
+
     /// The time of deletion in a path decides only between volumes that one scan has found.
     fn oldest_first(&self) -> Vec<(&String, u64)> {
         let mut all: Vec<_> = self.0.iter().map(|(path, ms)| (path, *ms)).collect();
@@ -329,6 +334,14 @@ mod tests {
             keeper.ages.advance(both(), MINUTE_MS);
         }
         assert_eq!(plan(keeper, Amount::default(), 0), "b");
+    }
+
+    #[test]
+    fn a_volume_that_cannot_be_deleted_does_not_block_the_others() {
+        let (keeper, shortage) = (&mut keeper(&["a", "b"]), amount(1, 0));
+        keeper.ages.restart("a");
+        keeper.ages.advance(["a".into(), "b".into()], 2_000);
+        assert_eq!([0, 2_000].map(|ms| plan(keeper, shortage, ms)), ["", "b"]);
     }
 
     #[test]
