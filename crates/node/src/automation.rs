@@ -15,7 +15,7 @@ pub(crate) const FILE: &str = "automation.json";
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Stored {
+pub(crate) struct Stored {
     gate: ActionGate,
     events: Vec<Event>,
 }

@@ -28,6 +28,8 @@ mod pod_addresses;
 mod preflight;
 mod proxy;
 mod registries;
+#[cfg(test)]
+mod released_tests;
 mod render;
 mod reset;
 mod runtime;

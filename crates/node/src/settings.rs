@@ -25,7 +25,7 @@ const KUBELET_SYSCTLS: [&str; 6] = [
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Undo {
+pub(crate) struct Undo {
     modules: BTreeSet<String>,
     /// The original values.
     sysctls: BTreeMap<String, String>,

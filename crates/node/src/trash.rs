@@ -55,7 +55,10 @@ pub(crate) async fn run(node: Arc<Node>) {
         };
         tender = returned;
         let stuck = tender.stuck.clone().map(|(_, error)| error);
-        node.set_error("trash", marked.err().or(stuck).or_else(|| tender.error.clone()));
+        node.set_error(
+            "trash",
+            marked.err().or(stuck).or_else(|| tender.error.clone()),
+        );
         let held = tender.keeper.gate.held_back(now_ms());
         automation::report_held_back(&node, held, is_own_action);
         if tender.keeper.ages != saved && now_ms() >= saved_at_ms + SAVE_INTERVAL_MS {
@@ -76,7 +79,8 @@ pub(crate) fn is_own_action(name: &str) -> bool {
 impl Tender {
     fn pass(&mut self, node: &Node) -> Result<()> {
         let root = node.config.volumes();
-        self.stuck.take_if(|(path, _)| crate::tool::is_missing(path));
+        self.stuck
+            .take_if(|(path, _)| crate::tool::is_missing(path));
         if !root.exists() {
             (self.keeper.ages, self.error) = (Ages::default(), None);
             return Ok(());
