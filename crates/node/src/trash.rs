@@ -126,14 +126,12 @@ impl Tender {
             }
         }
         self.keeper.gate.finished(&permit, now_ms());
-        if !claims.is_empty() {
-            let count = counted(claims.len(), "volume", "volumes");
-            // A report has a limited size.
-            claims.truncate(3);
-            let message = format!(
-                "deleted {count} from the trash, first {}",
-                claims.join(", ")
-            );
+        if let Some(first) = claims.first() {
+            let more = match claims.len() - 1 {
+                0 => String::new(),
+                count => format!(" and {count} more"),
+            };
+            let message = format!("deleted the volume of {first}{more} from the trash");
             automation::record(node, permit.into_event(0, "", message));
         }
     }
@@ -222,6 +220,6 @@ mod tests {
             serde_json::from_value(json!({old.to_str().unwrap(): KEEP_MS})).unwrap();
         tender.pass(&node).unwrap();
         assert!(young.exists() && !old.exists() && !half_deleted.exists());
-        assert!(node.local_report().events[0].message.ends_with("db/b"));
+        assert!(node.local_report().events[0].message.contains("db/b"));
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn keeps_and_gives_up_volumes(cluster: &Cluster) {
     until("the oldest volume has made room", SOON, || {
         khactl(cluster, "events")
             .stdout
-            .find("from the trash, first db/old")
+            .find("db/old from the trash")
     });
     assert_eq!(claims(&list(cluster, "cp3", &[])), ["db/new"]);
     for (line, code) in [
