@@ -71,10 +71,12 @@ sections! {
             "None of the hosts in `--endpoint` answered. The message gives the cause for each.",
             "Check the addresses, this machine's network, that 9443/tcp is open, and that khad is running.";
         COMMAND_CANCELED = "KHA0918",
-            "A signal, such as Ctrl-C, ended the command before its operation began. The agent has canceled it.",
+            "A signal, such as Ctrl-C, ended the command before its operation began. The agent \
+             has canceled it.",
             "Run the command again to start over.";
         COMMAND_CONTINUES = "KHA0919",
-            "A signal, such as Ctrl-C, ended the command, but its operation has begun or may have begun.",
+            "A signal, such as Ctrl-C, ended the command, but its operation has begun or may \
+             have begun.",
             "See `khactl operation list`. `khactl operation abort ID` \
              [aborts](operating/operations.md#pausing-and-aborting-operations) an operation.";
         LAB_ACTION_FAILED = "KHA0920",

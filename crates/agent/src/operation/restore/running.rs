@@ -283,8 +283,9 @@ async fn require_disk_space(member: &Member, bytes: u64) -> Result<Vec<String>, 
     ))
 }
 
-/// The restored data's encryption keys, which are stored until the commit, or an empty secret if the cluster has them all. They
-/// replace the read keys of an earlier restore, which stay with the data that is set aside.
+/// The restored data's encryption keys, which are stored until the commit, or an empty secret if
+/// the cluster has them all. They replace the read keys of an earlier restore, which stay with the
+/// data that is set aside.
 fn read_keys(
     cluster: &Cluster,
     spec: &ValidSpec,

@@ -1,8 +1,9 @@
 //! The keys that `khactl certs rotate-ca` was asked to rotate, while some of them are left.
 //!
-//! The command begins one operation per stage, and its agent can stop between two. It therefore records the request with the first, and
-//! `status` reports what is left. The record is the public part of a secret: every agent of feature level 1 stores that, and it
-//! survives a recovery and a restore.
+//! The command begins one operation per stage, and its agent can stop between two. It therefore
+//! records the request with the first stage, and `status` reports what is left. The record is the
+//! public part of a secret: every agent of feature level 1 stores that, and it survives a recovery
+//! and a restore.
 
 use khactl_errors::codes;
 use khactl_model::command::OperationKind;
