@@ -208,18 +208,15 @@ fn combined_faults(spec: &ClusterSpec, contents: &NodeFileContents) -> Vec<Strin
     faults
 }
 
-/// Stores the contents that were read for `next`, unless the cluster has them.
-pub(crate) async fn store(
-    cluster: &Cluster,
-    actor: &str,
-    next: &ValidSpec,
-) -> Result<(), AgentError> {
-    if let Some((name, json)) = next.node_files_secret().zip(next.new_node_files()) {
-        let cluster_id = &cluster.record.cluster_id;
-        let secret = issue::seal(&cluster.sealing(), cluster_id, &name, json.0.as_bytes())?;
-        cluster.propose(actor, Command::SetSecret(secret)).await?;
-    }
-    Ok(())
+/// The command that stores the contents that were read for `next`, unless the cluster has them. It
+/// precedes the spec's command. Its name is unique, so it replaces no other contents.
+pub(crate) fn store(cluster: &Cluster, next: &ValidSpec) -> Result<Option<Command>, AgentError> {
+    let Some((name, json)) = next.node_files_secret().zip(next.new_node_files()) else {
+        return Ok(None);
+    };
+    let cluster_id = &cluster.record.cluster_id;
+    let secret = issue::seal(&cluster.sealing(), cluster_id, &name, json.0.as_bytes())?;
+    Ok(Some(Command::SetSecret(secret)))
 }
 
 /// Deletes the contents that no recent revision needs, once `next` is active. `before` is the state that `next` was based on, which

@@ -170,9 +170,8 @@ pub(crate) async fn apply(
         }
     }
     let revision = if mode == Mode::Apply && !changes.is_empty() {
-        Box::pin(crate::node_files::store(&member.cluster, actor, &next))
-            .await
-            .map_err(|rejected| rejected.with_context(CONTEXT))?;
+        let contents = crate::node_files::store(&member.cluster, &next)
+            .map_err(|error| error.with_context(CONTEXT))?;
         let (based_on, yaml) = (revision, next.to_yaml());
         let command = if present.files != next.files {
             Command::ChangeFiles(spec_files::change(
@@ -192,7 +191,7 @@ pub(crate) async fn apply(
         };
         let number = member
             .cluster
-            .propose(actor, command)
+            .propose_all(actor, contents.into_iter().chain([command]).collect())
             .await
             .map_err(|rejected| rejected.with_context(CONTEXT))?;
         let pruning = crate::node_files::prune(&member.cluster, actor, &state, &next);
