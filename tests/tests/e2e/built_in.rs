@@ -98,7 +98,7 @@ fn a_cluster_without_any_setting_is_restored_from_one_surviving_disk() {
 
 #[test]
 fn long_the_built_in_backup_is_restored_across_a_rotation_and_a_reset() {
-    let cluster = &create("e2ebuiltinkey", 1);
+    let cluster = &create("e2ebuiltkey", 1);
     put_and_await(cluster, "before");
     let revision = cluster.revision();
     let stale = cluster.sh("cp1", "khactl backup key");
