@@ -734,7 +734,7 @@ fn init_with_a_vip_uses_the_bundles_version_and_prints_next_steps() {
     for (format, advised) in [("table", true), ("json", false)] {
         let shown = fixture.khactl(&format!("init --vip 10.77.0.100 --bundle . -o {format}"));
         assert!(shown.ends_with("exit 0"), "{shown}");
-        for advice in ["--print-join-command", "khactl check", "backup keygen"] {
+        for advice in ["--print-join-command", "khactl check", "backup list"] {
             assert_eq!(shown.contains(advice), advised, "{shown}");
         }
     }
