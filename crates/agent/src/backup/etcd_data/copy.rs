@@ -34,7 +34,8 @@ pub(super) struct RunningCopy {
 
 /// Writes beyond the log's stored commit index, which may have been acknowledged.
 pub(crate) struct DroppedWrites {
-    pub count: usize,
+    /// `None` if it is not known.
+    pub count: Option<usize>,
     pub cause: String,
 }
 
@@ -49,11 +50,15 @@ impl RunningCopy {
         work: WorkDir,
         tools: &EtcdTools,
     ) -> Result<Self, AgentError> {
-        let (writes, committable) = count_tail(member).await;
-        let mut dropped = (writes > committable).then(|| DroppedWrites {
-            count: writes - committable,
+        let tail = read_tail(member).await;
+        let counts = tail
+            .as_ref()
+            .map(|it| (it.writes(), it.committable_writes()));
+        let (writes, committable) = counts.unwrap_or_default();
+        let mut dropped = tail.err().or((writes > committable).then(|| DroppedWrites {
+            count: Some(writes - committable),
             cause: "they follow a change of etcd's members that may not have been committed".into(),
-        });
+        }));
         let mut replayed = replay(member, &work, tools, false).await?;
         let (accepts_stored, mut has_tail) = (replayed.is_ok(), false);
         let mut committed_revision = if let Ok(etcd) = &replayed {
@@ -71,7 +76,7 @@ impl RunningCopy {
             has_tail = replayed.is_ok();
             if accepts_stored && let Err(fault) = &replayed {
                 dropped = Some(DroppedWrites {
-                    count: writes,
+                    count: Some(writes),
                     cause: format!("etcd does not start with them: {fault}"),
                 });
                 replayed = replay(member, &work, tools, false).await?;
@@ -113,17 +118,14 @@ impl RunningCopy {
     }
 }
 
-/// The writes beyond the log's stored commit index, and how many of them can be kept.
-pub(super) async fn count_tail(member: &Path) -> (usize, usize) {
+/// The tail of a log that cannot be read is dropped, even if etcd accepts that log.
+pub(super) async fn read_tail(member: &Path) -> Result<Tail, DroppedWrites> {
     let member = member.to_owned();
-    match blocking(move || Tail::read(&member)).await {
-        Ok(tail) => (tail.writes(), tail.committable_writes()),
-        // etcd fails on such a log too, and that failure is reported.
-        Err(error) => {
-            tracing::warn!(%error, "etcd's log cannot be read");
-            (0, 0)
-        }
-    }
+    let read = blocking(move || Tail::read(&member)).await;
+    read.map_err(|error| DroppedWrites {
+        count: None,
+        cause: format!("khactl cannot read the log: {error}"),
+    })
 }
 
 pub(super) async fn revision(etcd: &PrivateEtcd) -> Result<i64, AgentError> {

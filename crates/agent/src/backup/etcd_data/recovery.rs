@@ -13,7 +13,7 @@ use khactl_model::state::Host;
 use khactl_plan::nodes::fencing::restore::StoredPods;
 use std::path::{Path, PathBuf};
 
-use super::copy::{DATABASE, DroppedWrites, RunningCopy, copy_member, count_tail, revision};
+use super::copy::{DATABASE, DroppedWrites, RunningCopy, copy_member, read_tail, revision};
 use super::{CONTEXT, MEMBER, RECOVERY, replace, size, stage};
 use crate::backup::rebuild::{EtcdTools, etcd_error};
 use crate::backup::work::{self, WorkDir, require_space, require_space_with_reserve};
@@ -71,9 +71,13 @@ pub(crate) async fn preview(
 
 /// What a recovery drops if it cannot try a changed log on a copy first.
 pub(crate) async fn dropped_without_trial(agent: &Agent) -> Option<DroppedWrites> {
-    let (count, _) = count_tail(&original(agent)).await;
-    let cause = "they cannot be tried on a copy first".to_owned();
-    (count > 0).then_some(DroppedWrites { count, cause })
+    match read_tail(&original(agent)).await {
+        Ok(tail) => (tail.writes() > 0).then(|| DroppedWrites {
+            count: Some(tail.writes()),
+            cause: "they cannot be tried on a copy first".to_owned(),
+        }),
+        Err(dropped) => Some(dropped),
+    }
 }
 
 /// etcd must be stopped.

@@ -37,10 +37,11 @@ pub(super) async fn of_data(cluster: &Cluster, spec: &ValidSpec, preview: &Previ
 }
 
 pub(super) fn of_log(dropped: &DroppedWrites) -> String {
+    let count = dropped.count.map(|count| counted(count, "write", "writes"));
     format!(
         "the recovery drops {} at the end of etcd's log, which may have been acknowledged. The \
          original files are kept. The cause: {}",
-        counted(dropped.count, "write", "writes"),
+        count.as_deref().unwrap_or("any unconfirmed writes"),
         dropped.cause
     )
 }
