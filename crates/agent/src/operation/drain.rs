@@ -115,6 +115,24 @@ pub(crate) async fn set_maintenance(
     Ok(())
 }
 
+/// Puts a host into maintenance before its removal. Canceling the removal ends that maintenance.
+pub(super) async fn mark_for_removal(
+    member: &Member,
+    actor: &str,
+    name: &str,
+) -> Result<(), AgentError> {
+    let mark = |active| {
+        let name = name.to_owned();
+        TurnCommand::SetMaintenance { name, active }.into()
+    };
+    if !member.cluster.state().nodes.maintenance.contains_key(name) {
+        let result = format!("{name} is back in service, but evicted Pods do not move back");
+        cancellation::undo_with(mark(false), result);
+    }
+    let propose = Box::pin(member.cluster.propose(actor, mark(true)));
+    cancellation::preparing(propose).await.map(drop)
+}
+
 /// Waits until a host in maintenance has no Pod or volume left. It evicts beside the leader, because only that reveals a refusal.
 /// Returns the Pods that remain because the host's kubelet is down.
 pub(super) async fn await_drained(

@@ -21,6 +21,7 @@ use crate::pki::issue::spec_of;
 use crate::reconcile::leader_loop::with_cluster_cx;
 use crate::reconcile::nodes::fencing::{self, CONTEXT, with_view};
 use crate::reconcile::workloads::drains::list_pods;
+use crate::state::cancellation;
 use crate::state::features;
 use crate::state::member::Member;
 use crate::time;
@@ -251,7 +252,7 @@ async fn await_automatic(
     let timeout = Duration::from_millis(delay_ms + 1_000 * u64::from(limit_s)) + AUTOMATIC_MARGIN;
     let (noticed_by, mut deadline) = (boottime() + PROBE_TIMEOUT / 2, boottime() + timeout);
     let cause = loop {
-        match ask_leader(member, actor, name, false).await {
+        match cancellation::preparing(Box::pin(ask_leader(member, actor, name, false))).await {
             Ok(FENCED) => {
                 progress.begin("fence").await;
                 progress.finish("fence").await;

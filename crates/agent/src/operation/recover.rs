@@ -40,6 +40,7 @@ use crate::pki::issue;
 use crate::pki::issue::LEASE_KEY;
 use crate::preflight;
 use crate::state::agent::Agent;
+use crate::state::cancellation;
 use crate::state::cluster::{Cluster, raft_error};
 use crate::state::etcd_client;
 use crate::state::member::Member;
@@ -293,6 +294,7 @@ async fn become_sole_member(
     refuse_if_reachable(&member.cluster, &reachable, false).await?;
     progress.finish("leases").await;
 
+    cancellation::begin().await;
     progress.begin("consensus").await;
     agent
         .store

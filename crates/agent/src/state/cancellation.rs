@@ -111,6 +111,11 @@ pub(crate) fn follows(operation: u64) {
     });
 }
 
+/// Has `command` proposed if the command is canceled. `result` describes the cluster afterwards.
+pub(crate) fn undo_with(command: Command, result: String) {
+    update(|standing| standing.undo = Some((command, result)));
+}
+
 /// Records how an operator can end work that has begun, and is not in the journal.
 pub(crate) fn set_way_back(advice: String) {
     update(|standing| standing.way_back = Some(advice));

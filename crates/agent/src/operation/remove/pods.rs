@@ -1,18 +1,18 @@
 //! Evicts a host's Pods before its removal, which stops their containers without regard to budgets or grace periods.
 
 use khactl_errors::codes;
-use khactl_model::state::TurnCommand;
 use khactl_model::status::states;
 use khactl_plan::nodes::has_kubelet;
 use std::time::Duration;
 
 use super::{RemovalRequest, stateful};
 use crate::error::AgentError;
-use crate::operation::drain::await_drained;
+use crate::operation::drain::{await_drained, mark_for_removal};
 use crate::operation::fence;
 use crate::operation::local_volumes;
 use crate::operation::progress::Progress;
 use crate::reconcile::workloads::drains::list_pods;
+use crate::state::cancellation;
 use crate::state::member::Member;
 use crate::status::cluster_status;
 
@@ -42,7 +42,7 @@ impl RemovalRequest {
             return self.submit(member, actor).await;
         }
         // A removal that is refused must evict nothing.
-        self.dry_run(member, actor).await?;
+        cancellation::preparing(Box::pin(self.dry_run(member, actor))).await?;
         if fence::before_removal(member, actor, name, powered_off, progress).await? {
             progress.begin("check").await;
             stateful::record(member, actor, name, None).await?;
@@ -109,11 +109,7 @@ pub(super) async fn drain(
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
     progress.begin("drain").await;
-    let mark = TurnCommand::SetMaintenance {
-        name: name.to_owned(),
-        active: true,
-    };
-    member.cluster.propose(actor, mark.into()).await?;
+    mark_for_removal(member, actor, name).await?;
     let stranded = await_drained(member, name, progress)
         .await
         .map_err(|error| {
