@@ -54,8 +54,10 @@ pub(super) async fn run(
     if is_silent && !request.force {
         stateful::check(member, name, false, true).await?;
     }
-    // An earlier attempt may have left a note.
-    stateful::record(member, actor, name, None).await?;
+    if fenced {
+        // An earlier attempt may have left a note.
+        stateful::record(member, actor, name, None).await?;
+    }
     if is_running(&cluster.state()) {
         cluster
             .propose(actor, RecordCommand::Stop { name: name.clone() }.into())
