@@ -118,7 +118,7 @@ async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) -> Arc<Clu
 /// Replays a cluster with nodes, and checks that none of its parts is empty or unreadable.
 async fn assert_replays_with_nodes(commit: &str, name: &str, has_snapshot: bool) {
     let state = assert_replays(commit, name, has_snapshot).await;
-    assert!(state.nodes.records.keys().eq(["n1", "n2"]));
+    assert!(state.nodes.records.keys().eq(["cp1", "n1", "n2"]));
     assert_eq!(state.nodes.fencing.fences["n2"].stage, FenceStage::Off);
     assert_eq!(state.nodes.pools.nodes["n1"].pool, "batch");
     assert!(state.users.keys().eq(["alice"]));
