@@ -370,6 +370,8 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
 
     cluster.step("the level is raised");
     lead(cluster, "cp1", HOSTS);
+    let unconfirmed = cluster.khactl("cp2", &["upgrade", "features"]);
+    unconfirmed.refused_with("KHA0914");
     for (option, applied, level) in [
         ("--dry-run", false, 0),
         ("--yes", true, SUPPORTED_LEVEL),

@@ -5,7 +5,7 @@ use khactl_model::state::SUPPORTED_LEVEL;
 use khactl_tests::{
     Availability, Cluster, LONG, MayFail, MixedCluster, SOON, Version, Writer, until,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{HOSTS, WRITES, apply, lead, replace, the_released_version_refuses_the_raised_log};
 
@@ -45,7 +45,7 @@ fn the_level_waits_for_the_last_host(mixed: &MixedCluster) {
         cluster
             .khactl("cp1", &["upgrade", "features", "--yes"])
             .refused_with(codes::FEATURE_LEVEL_UNSUPPORTED);
-        assert_eq!(built_in(cluster, "cp1"), None);
+        assert_eq!(built_in(cluster, "cp1"), json!({}));
     }
 }
 
@@ -72,7 +72,7 @@ fn the_level_starts_the_backup_and_restarts_nothing(mixed: &MixedCluster) {
         raise("--dry-run").is_ok().then_some(())
     });
     for host in hosts {
-        assert_eq!(built_in(cluster, host), None, "{host}");
+        assert_eq!(built_in(cluster, host), json!({}), "{host}");
     }
 
     cluster.step("raising the level announces the built-in backup, and starts it");
@@ -82,11 +82,10 @@ fn the_level_starts_the_backup_and_restarts_nothing(mixed: &MixedCluster) {
         let output = raise(option).ok();
         assert!(output.contains("spec.backup.builtIn"), "{output}");
     }
-    for host in hosts {
-        until(&format!("{host} lists a full backup"), LONG, || {
-            built_in(cluster, host)?["fulls"].get(0).map(drop)
-        });
-    }
+    let everywhere = json!({"cp1": true, "cp2": true, "cp3": true});
+    until("every host has a full backup", LONG, || {
+        (built_in(cluster, "cp1") == everywhere).then_some(())
+    });
     cluster.await_status("the level is raised, and no restart is due", |status| {
         status.feature_level == SUPPORTED_LEVEL && status.waiting.is_empty()
     });
@@ -94,16 +93,18 @@ fn the_level_starts_the_backup_and_restarts_nothing(mixed: &MixedCluster) {
     assert_eq!(pids(), before, "a component restarted");
 }
 
-/// The built-in target in the host's `khactl backup list`.
+/// For each copy of the built-in target that `host` lists, whether it has a full backup.
 #[track_caller]
-fn built_in(cluster: &Cluster, host: &str) -> Option<Value> {
+fn built_in(cluster: &Cluster, host: &str) -> Value {
     let listed = cluster.khactl(host, &["backup", "list"]);
     if !listed.is_ok() {
         listed.refused_with(codes::TARGET_NOT_FOUND);
-        return None;
+        return json!({});
     }
     let listings: Vec<Value> = serde_json::from_str(&listed.stdout).expect("a list");
-    listings
-        .into_iter()
-        .find(|listing| listing["target"] == "builtIn")
+    let copies = listings.iter().filter_map(|listing| {
+        let on = listing["target"].as_str()?.strip_prefix("builtIn@")?;
+        Some((on, listing["fulls"].get(0).is_some()))
+    });
+    copies.collect()
 }
