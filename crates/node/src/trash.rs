@@ -154,7 +154,7 @@ fn shortage(node: &Node) -> Amount {
 
 fn not_deleted(error: &std::io::Error) -> NodeError {
     NodeError::new(
-        codes::TRASH_NOT_DELETED,
+        codes::NODE_HOST_TRASH_NOT_DELETED,
         "delete a volume",
         error,
         "fix this error on the node, for example by unmounting what is mounted in the directory",

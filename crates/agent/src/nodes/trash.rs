@@ -148,7 +148,7 @@ pub(crate) async fn ask_here(
             let cause = format!("khactl runs no node named {}", task.node);
             let advice = "see `khactl node list`";
             return Err(AgentError::new(
-                codes::TRASH_NOT_FOUND,
+                codes::NODE_HOST_TRASH_NOT_FOUND,
                 CONTEXT,
                 cause,
                 advice,
@@ -174,7 +174,7 @@ pub(crate) async fn ask_here(
 
 fn silent(node: &str) -> NodeTrash {
     let error = AgentError::new(
-        codes::TRASH_NODE_SILENT,
+        codes::NODE_HOST_TRASH_NODE_SILENT,
         format!("reach the trash of {node}"),
         "its khanode does not answer the leader",
         format!("see `khactl status`, or run this command on {node} with `--node {node}`"),

@@ -56,18 +56,18 @@ sections! {
             "The file system of khanode's directory has less than 32 MiB free. khanode may be unable to renew certificates or store changes.",
             "Free space on that file system. `khactl trash list --live` shows whether a local \
              volume fills it.";
-        TRASH_NOT_DELETED = "KHA4217",
+        NODE_HOST_TRASH_NOT_DELETED = "KHA4217",
             "khanode could not delete a local volume's directory.",
             "Fix the reported cause on the node. A file system that is mounted in the directory \
              must be unmounted first.";
-        TRASH_NOT_FOUND = "KHA4218",
+        NODE_HOST_TRASH_NOT_FOUND = "KHA4218",
             "No volume or node has that name, or several live volumes have it.",
             "Use a name that `khactl trash list` or `khactl node list` shows.";
-        TRASH_NODE_SILENT = "KHA4219",
+        NODE_HOST_TRASH_NODE_SILENT = "KHA4219",
             "A node did not answer a request about its trash in time. A purge that has reached \
              it continues.",
             "See `khactl status`, or run the command on that node with `--node`.";
-        TRASH_DISK_NOT_FULL = "KHA4220",
+        NODE_HOST_TRASH_DISK_NOT_FULL = "KHA4220",
             "A live volume was not purged, because its file system has enough free space.",
             "Delete the volume's claim with kubectl, which moves the volume to the trash.";
     }

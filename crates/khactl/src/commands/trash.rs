@@ -230,7 +230,12 @@ fn choose(mut volumes: Vec<Volume>, names: &[String], live: bool) -> Result<Vec<
         let flag = if live { " --live" } else { "" };
         let advice =
             format!("use a VOLUME that `khactl trash list{flag}` shows; nothing was deleted");
-        return Err(Failure::new(codes::TRASH_NOT_FOUND, PURGE, cause, advice));
+        return Err(Failure::new(
+            codes::NODE_HOST_TRASH_NOT_FOUND,
+            PURGE,
+            cause,
+            advice,
+        ));
     }
     volumes.retain(|volume| names.is_empty() || names.iter().any(|name| is_named(volume, name)));
     Ok(volumes)

@@ -65,7 +65,7 @@ fn describe(node: &Node, volumes: &mut [LocalVolume]) {
 fn purge(node: &Node, task: &TrashTask, found: Vec<LocalVolume>) -> Result<Vec<LocalVolume>> {
     if task.live && shortage(node).is_zero() {
         return Err(NodeError::new(
-            codes::TRASH_DISK_NOT_FULL,
+            codes::NODE_HOST_TRASH_DISK_NOT_FULL,
             "purge a live volume",
             "its file system has enough free space",
             "delete its claim with kubectl, which moves it to the trash",

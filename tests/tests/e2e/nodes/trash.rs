@@ -46,10 +46,13 @@ pub(super) fn keeps_and_gives_up_volumes(cluster: &Cluster) {
     assert_eq!(claims(&list(cluster, "cp3", &[])), ["db/new"]);
     for (line, code) in [
         ("trash purge db/new", codes::NOT_CONFIRMED),
-        ("trash purge db/live --yes", codes::TRASH_NOT_FOUND),
+        (
+            "trash purge db/live --yes",
+            codes::NODE_HOST_TRASH_NOT_FOUND,
+        ),
         (
             "trash purge db/live --live --yes",
-            codes::TRASH_DISK_NOT_FULL,
+            codes::NODE_HOST_TRASH_DISK_NOT_FULL,
         ),
     ] {
         let refused = khactl(cluster, line);
