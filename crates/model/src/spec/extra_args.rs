@@ -202,9 +202,13 @@ fn value(scalar: Scalar<'_>) -> Result<String, Refusal> {
              the text ~, write \"~\" to keep it.",
         ));
     }
+    not_null(scalar)
+}
+
+fn not_null(scalar: Scalar<'_>) -> Result<String, Refusal> {
     if scalar.plain && matches!(scalar.text, "null" | "Null" | "NULL") {
         return Err(Refusal::secret(
-            "is null, which is not a value for a flag",
+            "is null, which is not a value for a flag or a variable",
             "Remove the entry, or write a value. If the cluster already runs with the text null, \
              write it in quotes to keep it.",
         ));
@@ -304,7 +308,7 @@ pub(super) fn environment(
         };
         Err(Refusal::malformed(message, advice))
     };
-    r.map(section, "extraEnv", name, scalars::text)
+    r.map(section, "extraEnv", name, not_null)
 }
 
 #[cfg(test)]
@@ -369,6 +373,15 @@ mod tests {
             .into_iter()
             .chain(nodes)
             .collect()
+    }
+
+    #[test]
+    fn a_null_variable_is_refused_unless_it_is_quoted() {
+        assert!(parse("scheduler: {extraEnv: {A: null}}").is_err());
+        let stored = parse("scheduler: {extraEnv: {A: 'null'}}")
+            .unwrap()
+            .to_yaml();
+        assert!(ClusterSpec::parse_stored(&stored).is_ok());
     }
 
     #[test]
