@@ -254,6 +254,7 @@ fn schema_defaults_match_the_parser() {
     filled_in["spec"]["alerts"] = json!(spec.alerts);
     filled_in["spec"]["balancer"]["replayHandshake"] = spec.balancer.replay_handshake.into();
     filled_in["spec"]["controlPlane"]["etcd"]["profile"] = json!(spec.control_plane.etcd.profile);
+    filled_in["spec"]["backup"]["builtIn"] = spec.has_built_in_backup().into();
     let mut seen = 0;
     for field in SpecField::root(&schema).all() {
         let mut value = Some(&filled_in);

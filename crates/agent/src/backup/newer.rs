@@ -133,7 +133,7 @@ pub(crate) async fn than_survivor(
         let newer = catalog.own(&ancestry).beyond(End::at(sequence, revision));
         warnings.extend(newer.newest().map(|newest| {
             format!(
-                "this host's data ends at revision {revision}, and {place} has newer data, up to {newest}. To get it, restore from \
+                "this host's committed data ends at revision {revision}, and {place} has newer data, up to {newest}. To get it, restore from \
                  there with `--history {}` after the recovery, before the retention deletes it",
                 newest.id
             )

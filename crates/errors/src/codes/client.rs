@@ -77,7 +77,7 @@ sections! {
         COMMAND_CONTINUES = "KHA0919",
             "A signal, such as Ctrl-C, ended the command, but its operation has begun or may \
              have begun.",
-            "See `khactl operation list`. `khactl operation abort ID` \
+            "See `khactl operation list`. `khactl operation abort` \
              [aborts](operating/operations.md#pausing-and-aborting-operations) an operation.";
         LAB_ACTION_FAILED = "KHA0920",
             "The lab action named in the message failed, or a command could not be run on a lab host.",

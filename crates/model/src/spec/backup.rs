@@ -29,9 +29,10 @@ const S3_FIELDS: [&str; 6] = [
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(extend("required" = [])))]
 pub struct BackupSpec {
     /// Whether every control-plane host keeps a continuous backup of the last week in its data
-    /// directory, beside the targets.
+    /// directory, beside the targets. Requires feature level 7.
     #[serde(skip_serializing_if = "Clone::clone")]
     #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
     pub built_in: bool,
