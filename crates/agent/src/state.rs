@@ -30,6 +30,7 @@ pub(crate) mod reports;
 pub(crate) mod sealing;
 pub(crate) mod stored_pair;
 pub(crate) mod task_log;
+pub(crate) mod trash_tasks;
 pub(crate) mod unready;
 pub(crate) mod views;
 pub(crate) mod wakeups;

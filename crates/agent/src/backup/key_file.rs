@@ -6,7 +6,6 @@ use khactl_host::files::{self, Attributes};
 use khactl_model::state::Role;
 use zeroize::Zeroizing;
 
-use crate::config::Config;
 use crate::error::{AgentError, host_error};
 use crate::state::cluster::Cluster;
 
@@ -66,13 +65,4 @@ impl Keeper {
         self.complete = Some((found.0, text));
         Ok(())
     }
-}
-
-/// Deletes the key file of a cluster that has removed this host.
-///
-/// # Errors
-/// A file system operation fails.
-pub(crate) async fn delete(config: &Config, cluster_id: &str) -> Result<(), AgentError> {
-    let removed = files::remove_tree(key_file::path(&config.data_dir, cluster_id)).await;
-    removed.map_err(|error| host_error(CONTEXT, &error))
 }

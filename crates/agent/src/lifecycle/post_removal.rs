@@ -8,7 +8,9 @@
 //!
 //! etcd's data, the Raft log and files written by others are not touched here; see `khactl reset`.
 
+use khactl_backup::key_file;
 use khactl_errors::{chain, codes};
+use khactl_host::files;
 use khactl_model::component::ComponentName;
 use khactl_proto::KHAVIP_LOCK;
 use std::path::Path;
@@ -16,7 +18,6 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-use crate::backup::key_file;
 use crate::config::sibling_binary;
 use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
@@ -99,7 +100,9 @@ async fn try_clean_up(agent: &Agent, removal: &RemovalRecord) -> Result<(), Agen
         // Delete the keys only once the record is saved, or the next start would try to load them.
         saved?;
         agent.store.forget_keys().await?;
-        key_file::delete(&agent.config, removal.cluster_id()).await?;
+        files::remove_tree(key_file::path(&agent.config.data_dir, removal.cluster_id()))
+            .await
+            .map_err(|error| host_error("delete the key file of the backups", &error))?;
         crate::nodes::local::reset(&agent.config, removal.cluster_id()).await?;
     }
     Ok(())

@@ -51,7 +51,7 @@ pub struct Member {
     pub task_log: TaskLog,
     /// What this host has observed of the nodes while it leads.
     pub nodes: tokio::sync::watch::Sender<khactl_model::nodes::NodeFacts>,
-    pub(crate) trash: crate::nodes::trash::Tasks,
+    pub(crate) trash: super::trash_tasks::Tasks,
 }
 
 impl Gatekeeper for Member {
@@ -86,7 +86,7 @@ impl Member {
             membership: MembershipStatus::default(),
             backup: BackupView::default(),
             nodes: tokio::sync::watch::Sender::default(),
-            trash: crate::nodes::trash::Tasks::default(),
+            trash: super::trash_tasks::Tasks::default(),
         }
     }
 
