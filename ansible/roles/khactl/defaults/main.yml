@@ -47,3 +47,4 @@ khactl_token_ttl: 10m
 khactl_timeout_seconds: 300
 khactl_turn_minutes: 30
 khactl_keep_logs: false
+khactl_delete_backups: false

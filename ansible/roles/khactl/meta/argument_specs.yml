@@ -264,6 +264,10 @@ argument_specs:
     short_description: Removes the files that khactl and this role created on a host
     options:
       khactl_keep_logs: *keep_logs
+      khactl_delete_backups:
+        type: bool
+        default: false
+        description: Whether a reset also deletes the built-in backup and its key file.
       khactl_ends:
         type: bool
         default: false

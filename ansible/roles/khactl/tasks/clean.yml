@@ -15,7 +15,10 @@
 
 - name: Clean the host
   ansible.builtin.command:
-    argv: "{{ ['khactl', 'reset', '--yes'] + (['--force'] if khactl_ends | default(false) else []) + ([] if khactl_keep_logs | bool else ['--logs']) }}"
+    argv: >-
+      {{ ['khactl', 'reset', '--yes'] + (['--force'] if khactl_ends | default(false) else [])
+      + ([] if khactl_keep_logs | bool else ['--logs'])
+      + (['--delete-backups'] if khactl_delete_backups | bool else []) }}
   changed_when: true
   when:
     - khactl_status.rc | default(127) != 127

@@ -91,7 +91,7 @@ async fn begin(
             codes::LAST_HOST,
             CONTEXT,
             format!("{name} is the last host of the cluster"),
-            "join another host first; or run `khactl reset` to destroy the cluster and its data",
+            "join another host first; or run `khactl reset --force` to destroy the cluster and its data",
         ));
     }
     let removal = RemovalRequest {

@@ -131,7 +131,7 @@ sections! {
             "Check the port and both clocks, then khad's log on the member.";
         LAST_HOST = "KHA2080",
             "The last host, or the last one not already being removed, cannot leave or be removed.",
-            "Join another host first, or destroy the cluster with `khactl reset`.";
+            "Join another host first, or destroy the cluster with `khactl reset --force`.";
         HOST_STILL_IN_GROUPS = "KHA2081",
             "A request to delete a host from the cluster state arrived before the host had left all groups, because another leader \
              acted first.",

@@ -92,7 +92,7 @@ fn playbooks_and_units_run_nodes() {
     let labeled = hosts.sh(MEMBER, "khactl kubectl get nodes -l tier=batch -o name");
     assert_eq!(labeled.ok().trim(), "node/n1");
 
-    let really = ["-e", "khactl_really=rollout"];
+    let really = ["-e", "khactl_really=rollout khactl_delete_backups=true"];
     hosts.playbook("reset", &inventory, &really).ok();
     for host in [MEMBER, NODE] {
         assert_is_no_node(&hosts, host);

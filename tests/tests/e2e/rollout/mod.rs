@@ -108,7 +108,7 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
         refused.stdout.contains("khactl_really=rollout"),
         "{refused}"
     );
-    let really = ["-e", "khactl_really=rollout"];
+    let really = ["-e", "khactl_really=rollout khactl_delete_backups=true"];
     // cp4 does not exist, so the other hosts must not be reset.
     let unreached = hosts.inventory(&["cp1", "cp2", "cp4"], &newer_vars);
     let refused = hosts.playbook("reset", &unreached, &really);

@@ -100,7 +100,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     hosts.await_ready(HOST, 1);
     assert_eq!(STAY.map(pid), stayed, "a component ended");
     assert_eq!(pid("khavip"), khavip, "it is the same program");
-    let really = ["-e", "khactl_really=rollout"];
+    let really = ["-e", "khactl_really=rollout khactl_delete_backups=true"];
     hosts.playbook("reset", &inventory, &really).ok();
     run(&hosts, &next, CURRENT, "--remove");
     let mut left = Traces::of(&hosts, HOST).differences(&bare);
