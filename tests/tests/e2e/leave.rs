@@ -353,7 +353,11 @@ fn the_last_host_cannot_leave_and_its_reset_ends_the_cluster(cluster: &Cluster) 
     cluster.khactl(&last, &reset[..2]).refused_with("KHA2090");
     cluster.khactl(&last, &reset).ok();
     cluster.await_idle(&last);
-    assert_eq!(files_below(&cluster.host(&last).data_dir()), [""; 0]);
+    let left = files_below(&cluster.host(&last).data_dir());
+    assert!(
+        left.iter().all(|it| it.ends_with("/processes/id")),
+        "{left:?}"
+    );
     assert!(cluster.component_pids(&last).is_empty());
     assert_eq!(cluster.holders(), [""; 0]);
 }

@@ -22,13 +22,14 @@ use super::await_events;
 const READER: &str = "Admin/Status Admin/Backends Admin/ReadJournal Backups/List Monitoring/Automation Monitoring/Events Nodes/List \
     Nodes/ListTrash Users/OidcKubeconfig";
 const OPERATOR: &str = "Admin/Logs Admin/Restart Admin/TransferVip Admin/TransferLeader Admin/MoveEtcdLeader Admin/ListTokens Admin/RevokeToken Backups/Create \
-    Backups/Drill Hosts/PlanReboot Hosts/Reboot Hosts/SetMaintenance Keys/Encryption Keys/Renew Maintenance/Repair Maintenance/Defragment Maintenance/Disarm Monitoring/SupportFiles \
+    Backups/Drill Calls/Leave Hosts/PlanReboot Hosts/Reboot Hosts/SetMaintenance Keys/Encryption Keys/Renew Maintenance/Repair Maintenance/Defragment Maintenance/Disarm Monitoring/SupportFiles \
     Monitoring/PauseAutomation Monitoring/ResumeAutomation";
 const ROOT: &str = "Admin/Init Admin/Join Admin/Leave Admin/Recover Admin/Reset Admin/EndComponents Backups/Restore \
     Backups/Rehearse Keys/InitWithCa Maintenance/CheckRecovery Maintenance/CheckReset Maintenance/PlanImport";
-const FOR_USERS: [&str; 11] = [
+const FOR_USERS: [&str; 12] = [
     "Admin",
     "Backups",
+    "Calls",
     "Hosts",
     "Keys",
     "Maintenance",
