@@ -6,9 +6,12 @@
 use futures::StreamExt;
 use khactl_backup::{Catalog, FullKind, Sizes, Space, Usage};
 use khactl_errors::codes;
+use khactl_host::files::{self, Attributes};
 use khactl_model::spec::BackupSpec;
 use khactl_model::status::Problem;
 use khactl_plan::maintenance::backup::{built_in_is_due, is_short_history};
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use super::targets::{BackupTarget, reserve};
@@ -24,6 +27,8 @@ const MEASURE_EVERY: Duration = Duration::from_secs(5);
 const REVIEW_EVERY_MS: u64 = 10 * 60_000;
 /// The shortest pause between reviews, as a multiple of the time that the last one took.
 const PAUSE_FACTOR: u64 = 50;
+/// Below the data directory: it exists while the bound has left too little history.
+const SHORT_MARKER: &str = "state/short-backup";
 
 /// What a review has found.
 struct Reviewed {
@@ -46,8 +51,9 @@ pub(super) async fn run(
     let Some(own) = targets.iter().find(|target| target.readable) else {
         return;
     };
-    let free = || Space::of(&member.cluster.config.data_dir).map(|space| space.free);
-    let (mut is_short, mut renewed_ms) = (false, time::boot_ms());
+    let free = || space(member, own).map(|space| space.free);
+    let marker = member.cluster.config.data(SHORT_MARKER);
+    let (mut is_short, mut renewed_ms) = (marker.exists(), time::boot_ms());
     loop {
         time::tick(MEASURE_EVERY).await;
         let began_ms = time::boot_ms();
@@ -58,10 +64,23 @@ pub(super) async fn run(
         own.set_problem(member, Activity::Bound, reviewed.as_ref().err());
         if let Ok(reviewed) = &reviewed {
             is_short = (is_short || reviewed.is_cut) && is_short_history(reviewed.history_ms);
+            if is_short != marker.exists() {
+                // On a full disk, the problem then lasts only until the next restart.
+                let _ = if is_short {
+                    files::write(&marker, Vec::new(), Attributes::mode(0o600)).await
+                } else {
+                    files::remove(&marker).await
+                };
+            }
             let found = is_short.then(|| too_short(member, own, reviewed.history_ms));
             member.backup.note(&own.id, Activity::Range, found);
-            // After a start, the schedule comes first. After a failure, this limits the attempts.
-            if reviewed.needs_full && takes_backups() && ended_ms > renewed_ms + REVIEW_EVERY_MS {
+            // After a start, the schedule comes first. A copy that refuses full backups would
+            // ask for one at each review.
+            let refuses = [Activity::Probe, Activity::Full]
+                .into_iter()
+                .any(|activity| member.backup.is_failing(&own.id, activity));
+            let may_renew = !refuses && ended_ms > renewed_ms + REVIEW_EVERY_MS;
+            if reviewed.needs_full && takes_backups() && may_renew {
                 renewed_ms = ended_ms;
                 renew(member, spec, &targets).await;
                 continue;
@@ -76,6 +95,11 @@ pub(super) async fn run(
             time::tick(MEASURE_EVERY).await;
         }
     }
+}
+
+/// The copy's file system. Its directory may be a mount point, or may not exist yet.
+fn space(member: &Member, own: &BackupTarget) -> io::Result<Space> {
+    Space::of(Path::new(&own.location)).or_else(|_| Space::of(&member.cluster.config.data_dir))
 }
 
 /// Prunes this host's copy; `None` if that has to wait.
@@ -95,7 +119,7 @@ async fn review(
         .with(|backend| async move { Catalog::read_sizes(&*backend, id).await })
         .await?;
     // A disk that cannot be measured counts as one without a size.
-    let space = Space::of(&cluster.config.data_dir).unwrap_or_default();
+    let space = space(member, own).unwrap_or_default();
     let used = sizes.values().copied().map(Usage::of_file).sum();
     let bound = Usage::bound(space, reserve(cluster).of(space), used);
     let (trim, catalog, ancestry) = blocking(move || {
@@ -141,7 +165,7 @@ fn too_short(member: &Member, own: &BackupTarget, history_ms: i64) -> Problem {
         ),
         advice: format!(
             "it may take 4 GiB, or a tenth of the file system of {} if that much is free: free or \
-             add disk space there. If the cluster writes more than that in a day, add a target to \
+             add disk space there, for example by deleting unused images. If the cluster writes more than that in a day, add a target to \
              `spec.backup`, and set `builtIn: false`",
             own.location
         ),

@@ -64,7 +64,10 @@ pub(crate) async fn run(
         "this host cannot read any backup target",
         "",
     ));
-    for target in targets.iter().filter(|target| target.readable) {
+    // The built-in backup must not pass a drill in place of the spec's targets.
+    let has_own = targets.iter().any(|target| !target.is_built_in);
+    let is_tested = |target: &&BackupTarget| target.readable && target.is_built_in != has_own;
+    for target in targets.iter().filter(is_tested) {
         let named = |error: AgentError| AgentError {
             cause: format!("target {}: {}", target.id, error.cause),
             ..error

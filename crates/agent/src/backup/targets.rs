@@ -115,7 +115,10 @@ impl BackupTarget {
                 )
             }
             Some((_, host)) if self.is_built_in && failure.code == codes::TARGET_FULL => {
-                format!("free or add disk space for {} on {host}", self.location)
+                format!(
+                    "free or add disk space for {} on {host}, for example by deleting unused images",
+                    self.location
+                )
             }
             _ => failure.advice.clone(),
         }

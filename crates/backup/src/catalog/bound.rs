@@ -112,11 +112,12 @@ impl Catalog {
         let left = |paths: &[String]| total.without(paths.iter().map(size).sum());
         let own = self.exclusively_own(ancestry);
         let changes = own.changes_by_full(|name| size(&name.path(cluster_id)));
-        // The next full backup, and the segments until the next pruning, must fit too.
+        // The segments until the next pruning must fit too, and so must the next full backup, of
+        // which the host that takes it has a temporary copy.
         let next_full = own.fulls.iter().max().map_or(0, |(_, size)| *size);
         let limit = bound
             .without(bound.part(10))
-            .without(Usage::of_file(next_full));
+            .without(Usage::of_file(2 * next_full));
 
         let plan = |count: u32| {
             let retention = Retention {

@@ -101,7 +101,7 @@ fn triggered_backups_are_deleted_before_the_oldest_and_milestones_stay() {
     }
     assert!(copy.trim(mib(4096)).expired.is_empty());
     let before = copy.history_ms();
-    assert!(!copy.trim(mib(185)).is_cut);
+    assert!(!copy.trim(mib(195)).is_cut);
     assert_eq!((copy.count(Triggered), copy.count(Milestone)), (0, 1));
     assert_eq!(copy.history_ms(), before);
     assert!(copy.trim(mib(120)).is_cut);

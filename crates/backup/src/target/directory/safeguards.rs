@@ -109,9 +109,9 @@ impl Safeguards {
         let Some(space) = space.filter(|space| space.total.bytes > 0) else {
             return Ok(());
         };
-        let mut etcd = self.reserve.etcd_directory.ancestors();
-        let etcd = etcd.find_map(|path| Space::of(path).ok());
-        let shared = etcd.is_some_and(|etcd| etcd.is_shared_with(&space));
+        // If etcd has a disk of its own, the agent's files and the Pods are on that of its parent.
+        let own = self.reserve.etcd_directory.ancestors().flat_map(Space::of);
+        let shared = own.take(2).any(|own| own.is_shared_with(&space));
         let reserve = if shared {
             self.reserve.of(space)
         } else {
