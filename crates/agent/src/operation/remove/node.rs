@@ -75,7 +75,9 @@ pub(super) async fn run(
             "{name} has not confirmed that it stopped, so its containers may run until you power it off or run `khactl reset --force` on it"
         );
         progress.warn("stop", &text).await;
-        let risk = stateful::check(member, name, request.force, is_silent).await?;
+        // Just after a restore, the leader does not list a node as silent yet, even if it has never
+        // heard from it. One that has not confirmed is treated as silent.
+        let risk = stateful::check(member, name, request.force, true).await?;
         stateful::record(member, actor, name, risk.as_ref()).await?;
         stateful::warn(name, risk.as_ref(), "stop", progress).await;
     }
