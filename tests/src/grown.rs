@@ -7,7 +7,6 @@ use std::fs;
 use std::thread;
 use std::time::Duration;
 
-use khactl_model::spec::RECOMMENDED_SECURITY;
 use serde_json::{Value, json};
 
 use crate::availability::{Client, Load, Summary};
@@ -112,10 +111,7 @@ impl<'a> Grown<'a> {
     pub fn form(name: &str, size: Size, only: &'a [&'a str], report: &'a dyn Fn(Cost)) -> Self {
         let cluster = Cluster::boot_with(name, HOSTS, &bundle_of("v1.33.4"));
         let share = Share::new(&cluster);
-        let spec = format!(
-            "{}    etcd: {{compareEvery: 4h}}\n{RECOMMENDED_SECURITY}",
-            cluster.spec().yaml()
-        );
+        let spec = format!("{}    etcd: {{compareEvery: 4h}}\n", cluster.spec().yaml());
         cluster.init_with("cp1", &spec).ok();
         cluster.client_kubeconfig("cp1");
         cluster.fill(size);

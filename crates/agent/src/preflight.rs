@@ -75,7 +75,16 @@ pub(crate) async fn findings(agent: &Agent, options: &Options) -> Vec<Finding> {
         spec_yaml, file, ..
     } = options;
     let state = agent.member().map(|member| member.cluster.state());
-    let parsed = (!spec_yaml.is_empty()).then(|| parse_spec(spec_yaml, state.as_deref()));
+    let parsed = (!spec_yaml.is_empty()).then(|| {
+        let spec = parse_spec(spec_yaml, state.as_deref())?;
+        // A host that joins gets the cluster's stored spec.
+        let is_stored = options.joins;
+        Ok::<_, SpecProblems>(if is_stored {
+            spec
+        } else {
+            with_defaults(spec, state.as_deref())
+        })
+    });
     let (spec, mut all) = match &parsed {
         None => (None, Vec::new()),
         Some(Ok(spec)) => (Some(spec), Vec::new()),
@@ -288,6 +297,14 @@ pub(crate) fn parse_spec(
         )
     });
     ClusterSpec::parse_with_networks(completed.as_deref().unwrap_or(text), networks)
+}
+
+/// Completes the spec of `init` or `preflight`. A cluster that exists keeps its own values.
+pub(crate) fn with_defaults(spec: ValidSpec, state: Option<&ClusterState>) -> ValidSpec {
+    match state.and_then(ClusterState::readable_spec) {
+        Some(active) => spec.with_flags_of(&active).with_defaults_of(&active),
+        None => spec.for_new_cluster(),
+    }
 }
 
 /// Combines a spec's problems into one error.

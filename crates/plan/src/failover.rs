@@ -10,5 +10,4 @@ pub(crate) mod placement;
 pub mod reachability;
 pub mod services;
 pub mod silence;
-pub mod spreading;
 pub mod takeover;

@@ -3,7 +3,8 @@
 pub mod copies;
 mod desired;
 pub mod fencing;
-pub mod keepalive;
+#[cfg(test)]
+mod keepalive_tests;
 mod key_rollout;
 pub mod lost;
 mod objects;

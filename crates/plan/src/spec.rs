@@ -3,6 +3,7 @@
 pub mod addresses;
 pub mod argument_files;
 pub(crate) mod change;
+pub mod defaults;
 pub mod encryption;
 pub mod features;
 pub mod kubeadm;

@@ -6,7 +6,7 @@ use khactl_kube::managed_node::ManagedNode;
 use khactl_model::command::Command;
 use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::spec::{BalanceMethod, SecuritySpec, ValidSpec};
-use khactl_model::state::ClusterState;
+use khactl_model::state::{ClusterState, SAFE_DEFAULTS_LEVEL};
 use khactl_plan::nodes::adds_builtin_network;
 use khactl_plan::nodes::pools::{DRAINS_NO_NODE, drain_note};
 use khactl_plan::spec::addresses::vip_notes;
@@ -82,18 +82,24 @@ pub(crate) async fn apply(
             "review the changes with `khactl config history` and `khactl config diff -f`",
         ));
     }
+    let is_rollback = request.based_on != 0;
+    if !is_rollback {
+        next = next.with_defaults_of(&present);
+        if state.feature_level >= SAFE_DEFAULTS_LEVEL && !is_rehearsal(&state) {
+            next = next.with_defaults_for_new_nodes(&present);
+        }
+    }
     let encrypts = state.manages_encryption();
-    let kept_on = encrypts && !next.security.encrypt_secrets;
+    let kept_on = encrypts && !next.security.encrypts();
     if encrypts {
         contents::refuse_second_encryption(CONTEXT, &next)?;
         let security = SecuritySpec {
-            encrypt_secrets: true,
+            encrypt_secrets: Some(true),
             ..next.security
         };
         next = next.with_security(security);
     }
     let rehearsal_note = keep_rehearsal(&member.cluster.record, &state, &mut next);
-    let is_rollback = request.based_on != 0;
     let file_notes;
     (next, file_notes) =
         crate::node_files::for_change(CONTEXT, &member.cluster, &state, next, is_rollback)?;
@@ -110,7 +116,7 @@ pub(crate) async fn apply(
     notes.extend(rehearsal_note);
     notes.extend(file_notes);
     notes.extend(vip_notes(&present, &next));
-    notes.extend((!encrypts && next.security.encrypt_secrets).then(|| {
+    notes.extend((!encrypts && next.security.encrypts()).then(|| {
 "turning encryption on restarts each API server three times, which interrupts the API if there is only one; `khactl \
  encryption status` shows the progress".to_owned()
 }));

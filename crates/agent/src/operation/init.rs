@@ -72,7 +72,12 @@ pub(crate) async fn run(
     }
     let mut params = Import::params(request).await;
     let import = Import::read(agent, request, &params, &spec)?;
-    let spec = import.as_ref().map_or(spec, |import| import.spec().clone());
+    let spec = if let Some(import) = &import {
+        import.spec().clone()
+    } else {
+        let state = agent.member().map(|member| member.cluster.state());
+        preflight::with_defaults(spec, state.as_deref())
+    };
     let stored = agent.member().and_then(|member| {
         crate::node_files::Stored::of(&member.cluster.state(), &member.cluster.sealing())
     });

@@ -130,8 +130,8 @@ impl Seed {
             .retain(|name, _| !name.starts_with(FILE_SECRET) || is_used(name));
         self.prepare_second_keys(spec)?;
         // Imported data is not encrypted yet, so the leader enables encryption as it would in a running cluster.
-        let encrypts = spec.security.encrypt_secrets
-            && self.params.keys().all(|name| name == super::rerun::CA);
+        let encrypts =
+            spec.security.encrypts() && self.params.keys().all(|name| name == super::rerun::CA);
         let keys = [
             (Key::Lease, true),
             (

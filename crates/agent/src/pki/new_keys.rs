@@ -33,7 +33,7 @@ pub(crate) fn generate(
             &entropy::<32>()?,
         ),
         Key::ServiceAccount => {
-            let pair = match spec.security.service_account_key {
+            let pair = match spec.security.key_type() {
                 KeyType::Ecdsa => ServiceAccountKeys::generate(),
                 KeyType::Rsa => ServiceAccountKeys::generate_rsa(),
             };

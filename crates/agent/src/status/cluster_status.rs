@@ -5,10 +5,8 @@ use std::time::Duration;
 use khactl_backup::Signer;
 use khactl_errors::codes;
 use khactl_model::command::OperationKind;
-use khactl_model::state::Key;
 use khactl_model::status::states;
 use khactl_model::status::{BackupStatus, ClusterStatus, Problem};
-use khactl_pki::ServiceAccountKeys;
 use khactl_plan::monitoring::downtime;
 use khactl_plan::monitoring::nodes::Coverage;
 
@@ -83,10 +81,8 @@ pub(crate) fn with_coverage(member: &Member) -> (ClusterStatus, Coverage) {
         }));
         status.keys = keys::list(&state);
         keys::describe_chain(&mut status, &state, time::now_s());
-        let has_rsa = state
-            .active_key(Key::ServiceAccount)
-            .is_some_and(|key| ServiceAccountKeys::is_rsa(&key.public_pem));
-        khactl_plan::maintenance::keys::describe(&mut status, spec, &state, has_rsa);
+        khactl_plan::maintenance::keys::describe(&mut status, &state);
+        khactl_plan::spec::defaults::describe(&mut status, spec, state.feature_level);
         khactl_plan::maintenance::keys::requested::describe(&mut status, &state, time::wall_ms());
         khactl_plan::maintenance::upgrade::describe(&mut status, &state);
         if state.runs_etcd() {

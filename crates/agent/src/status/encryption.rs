@@ -68,12 +68,7 @@ pub(crate) async fn describe(cluster: &Cluster) -> Result<v1::EncryptionResponse
         (Some(_), None) => "on",
         (None, Some(_)) | (Some(_), Some(khactl_model::state::IDENTITY_KEY)) => "enabling",
         (Some(_), Some(_)) => "rotating",
-        _ if spec
-            .as_ref()
-            .is_some_and(|spec| spec.security.encrypt_secrets) =>
-        {
-            "enabling"
-        }
+        _ if spec.as_ref().is_some_and(|spec| spec.security.encrypts()) => "enabling",
         _ if spec
             .is_some_and(|spec| spec.control_plane.api_server.extra_args.contains_key(FLAG)) =>
         {

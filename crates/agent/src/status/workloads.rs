@@ -194,17 +194,6 @@ pub(super) fn complete(status: &mut ClusterStatus, member: &Member, spec: &Clust
     status
         .advisories
         .extend(health::node_restriction_dropped(spec));
-    let unprotected = khactl_plan::nodes::protection::advisory(spec, state.feature_level);
-    status.advisories.extend(unprotected);
-    let slow_to_leave = khactl_plan::nodes::keepalive::advisory(spec, state.feature_level);
-    status.advisories.extend(slow_to_leave);
-    let request_limit = khactl_plan::nodes::lost::advisory(spec, &state);
-    status.advisories.extend(request_limit);
-    status
-        .advisories
-        .extend(khactl_plan::failover::spreading::advisory(spec, &state));
-    let checks_itself = khactl_plan::cluster::periodic_comparison::advisory(spec, &state);
-    status.advisories.extend(checks_itself);
     let stays_off = khactl_plan::nodes::fencing::advisory(spec);
     status.advisories.extend(stays_off);
     // Below level 1 the field cannot be set, which another advisory covers.

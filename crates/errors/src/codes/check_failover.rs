@@ -39,8 +39,5 @@ sections! {
         CANNOT_CLOSE_SOCKETS = "KHA4768",
             "Advisory: a host's kernel cannot close another program's connections. After a failover, its API server and the programs in its network wait for their own timeouts, up to 45 s.",
             "Use a kernel with `CONFIG_INET_DIAG_DESTROY`.";
-        CONNECTIONS_NOT_SPREAD = "KHA4769",
-            "Advisory: the API servers have no `goaway-chance`, so after a restart or a failover, clients stay with the API servers that kept running.",
-            "Set `goaway-chance: \"0.001\"` in `spec.controlPlane.apiServer.extraArgs`. That restarts the API servers in turn.";
     }
 }

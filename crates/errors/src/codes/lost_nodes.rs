@@ -10,8 +10,5 @@ sections! {
             "At least two nodes and half of all, or more than 250, are unreachable. khactl suspects the members' network, and takes \
              no action. Kubernetes' own timeouts still apply.",
             "Check the switches, routes and firewalls between the members and the nodes.";
-        NODE_STATUS_REQUEST_LIMIT = "KHA4602",
-            "Advisory: the controller manager has its default limit of 20 requests a second, so it needs 4 s to update 110 Services.",
-            "Set `kube-api-qps` and `kube-api-burst` in `spec.controlPlane.controllerManager.extraArgs`. Any value removes the advisory.";
     }
 }

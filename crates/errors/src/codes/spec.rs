@@ -61,7 +61,7 @@ sections! {
             "Warning: another setting cancels this one, or the pod network has room for fewer than three nodes.",
             "Change one of the settings that the message names.";
         SPEC_VALUE_EMPTY = "KHA1018",
-            "Warning: a field is written without a value, so it has its default. For most security settings, that is off. \
+            "Warning: a field is written without a value, so it counts as absent. \
              An environment variable gets the text `~`.",
             "Write a value, or remove the field. An explicit `null` causes no warning.";
         VIP_IS_HOST_ADDRESS = "KHA1020",

@@ -170,13 +170,6 @@ sections! {
         ROLLOUT_WAITS_FOR_NODE = "KHA3215",
             "Advisory: a rollout fails while no Node is schedulable, or waits while a Node is not Ready or is cordoned.",
             "Join, repair or uncordon a Node. If the workload is the network plug-in, run the `kubectl` command in the message.";
-        HOSTS_UNPROTECTED = "KHA3216",
-            "Advisory: `spec.nodes` has no `protectHosts`, so Pods can starve their hosts, and a shutdown does not stop them in order.",
-            "Set [`protectHosts`](operating/resources.md#existing-clusters) to `true`, or to `false` if you configure the kubelets yourself.";
-        NO_API_KEEPALIVE = "KHA3217",
-            "Advisory: the spec has an `endpoint`, but no `nodes.apiKeepalive`. Behind a load balancer, nodes need 45 s to leave a dead \
-             API server.",
-            "Set `apiKeepalive` to `true`, which drains and updates the nodes. Set it to `false` if the endpoint is only a name for the VIP.";
         OIDC_ISSUER_UNREACHABLE = "KHA3229",
             "A host cannot get the signing keys of an OIDC issuer.",
             "Check the [provider](operating/oidc.md#when-the-issuer-is-unreachable), and its `issuer` and `ca` in the spec.";
@@ -230,10 +223,6 @@ sections! {
         RECOVERED_WITHOUT_LOG = "KHA3263",
             "Advisory: a recovery used etcd's database file, because its log could not be replayed. The last writes may be lost.",
             "Check the newest changes. `khactl backup list` shows whether a backup has later revisions.";
-        ETCD_CHECKS_ITSELF = "KHA3264",
-            "Advisory: etcd runs its own periodic corruption check, which can stop writes for seconds when it has much data.",
-            "Set `compareEvery: 4h` in `spec.controlPlane.etcd`, so that khad [compares the members](recovering/repair.md#comparing-members) \
-             instead. That restarts the etcd members in turn.";
         FILE_NOT_BACKED_UP = "KHA3265",
             "Advisory: backups lack a file that a component needs, because it is unreadable, larger than 16 MiB, or a kubeconfig's \
              credential plug-in.",
@@ -315,9 +304,10 @@ sections! {
             "Advisory: a rotation waits for you to update kubelets, kubeconfigs or tokens.",
             "Follow [the steps](operating/certificates.md#rotating-the-kubernetes-ca), then run `khactl certs continue`, with `--drop` at the \
              last pause.";
-        NOT_HARDENED = "KHA3305",
-            "Advisory: the cluster lacks recommended security settings.",
-            "Add [`spec.security`](operating/security.md#recommended-settings).";
+        DEFAULTS_LACKING = "KHA3305",
+            "The cluster has neither applied nor declined some of the defaults that a new cluster gets. This is a problem if one \
+             of them concerns security, and otherwise an advisory.",
+            "Run [`khactl config defaults`](operating/defaults.md#existing-clusters).";
         UPGRADE_LEFTOVERS = "KHA3306",
             "Advisory: a host keeps an unused bundle, or a safety backup with unencrypted keys.",
             "Delete them when you no longer need to go back.";

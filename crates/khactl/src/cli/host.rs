@@ -39,7 +39,7 @@ pub struct InitArgs {
         short,
         long,
         value_name = "FILE",
-        conflicts_with_all = ["vip", "routed", "name", "kubernetes", "etcd", "bundle", "store", "nodes", "node_bundle", "no_local_storage", "network_policy", "pod_cidr", "service_cidr"]
+        conflicts_with_all = ["vip", "routed", "name", "kubernetes", "etcd", "bundle", "store", "nodes", "node_bundle", "no_local_storage", "network_policy", "no_network_policy", "pod_cidr", "service_cidr"]
     )]
     pub file: Option<PathBuf>,
     /// Use the recommended spec with this VIP, and download the binaries; once per IP family
@@ -75,7 +75,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "FILE", requires = "from_kubeadm")]
     pub etcd_snapshot: Option<PathBuf>,
     /// Print the spec of the import and what it would drop, and change nothing; the kubeadm cluster may still be running
-    #[arg(long, requires = "from_kubeadm", conflicts_with_all = ["routed", "kubernetes", "etcd", "from", "nodes", "node_bundle", "no_local_storage", "network_policy", "pod_cidr", "service_cidr"])]
+    #[arg(long, requires = "from_kubeadm", conflicts_with_all = ["routed", "kubernetes", "etcd", "from", "nodes", "node_bundle", "no_local_storage", "network_policy", "no_network_policy", "pod_cidr", "service_cidr"])]
     pub dry_run: bool,
 }
 

@@ -51,9 +51,12 @@ pub struct NewSpecArgs {
     /// With --nodes, do not provide volumes on the nodes' disks
     #[arg(long, requires = "nodes")]
     pub no_local_storage: bool,
-    /// With --nodes, enforce NetworkPolicies
-    #[arg(long, requires = "nodes")]
+    /// With --nodes, enforce NetworkPolicies, as a new cluster does by default
+    #[arg(long, requires = "nodes", hide = true)]
     pub network_policy: bool,
+    /// With --nodes, leave out the add-on that enforces NetworkPolicies
+    #[arg(long, requires = "nodes", conflicts_with = "network_policy")]
+    pub no_network_policy: bool,
     /// The Pods' range, or an IPv4 and an IPv6 range with a comma between them; each node takes a /24 [default: 10.244.0.0/16]
     #[arg(long, value_name = "CIDR")]
     pub pod_cidr: Option<String>,

@@ -1,4 +1,4 @@
-//! The recommended spec that `khactl config init` prints and `khactl init --vip` sends.
+//! The spec that `khactl config init` prints and `khactl init --vip` sends.
 
 mod nodes;
 mod proxy;
@@ -11,7 +11,7 @@ use khactl_errors::{chain, codes};
 use khactl_model::releases::{
     DEFAULT_COREDNS, DEFAULT_COREDNS_SINCE, DEFAULT_METRICS_SERVER, Minor,
 };
-use khactl_model::spec::{ClusterSpec, KubernetesVersion, RECOMMENDED_SECURITY};
+use khactl_model::spec::{ClusterSpec, KubernetesVersion};
 
 use crate::cli::{NewSpecArgs, Vip, requested_minor};
 use crate::commands::bundle::{former, source, versions};
@@ -26,16 +26,6 @@ pub(super) const UNDECLARED_ETCD: &str = "3.5.30";
 const KUBEADM_COREDNS: &str = "\n    coredns: {}\n";
 const PLAIN_METRICS_SERVER: &str = "\n    metricsServer: {}\n";
 const BEFORE_NETWORK: &str = "  # Cluster DNS and Service routing.";
-const GOAWAY: &str =
-    "    # Makes kept connections spread over the API servers again after one has restarted.
-    apiServer:
-      extraArgs: {goaway-chance: \"0.001\"}
-";
-
-const COMPARISON: &str =
-    "    # khad checks etcd's data for corruption this often. etcd's own check can stop writes for seconds.
-    etcd: {compareEvery: 4h}
-";
 
 /// A generated spec and the bundles that it names.
 pub(super) struct NewSpec {
@@ -45,7 +35,7 @@ pub(super) struct NewSpec {
 }
 
 impl NewSpec {
-    /// Drops the defaults that the `active` spec was generated without, so that `init` resumes what an earlier release began.
+    /// Drops the add-ons that the `active` spec was generated without, so that `init` resumes what an earlier release began.
     pub(super) fn keep_defaults_of(&mut self, active: &str) {
         let Ok(active) = ClusterSpec::parse_stored(active) else {
             return;
@@ -58,30 +48,8 @@ impl NewSpec {
         {
             self.yaml = self.yaml.replace(&current_coredns(), KUBEADM_COREDNS);
         }
-        if !active
-            .control_plane
-            .api_server
-            .extra_args
-            .contains_key("goaway-chance")
-        {
-            self.yaml = self.yaml.replace(GOAWAY, "");
-        }
-        if active.control_plane.etcd.compare_every_s.is_none() {
-            self.yaml = self.yaml.replace(COMPARISON, "");
-        }
-        let Some(section) = &active.nodes else { return };
-        let arguments = &active.control_plane.controller_manager.extra_args;
-        if !arguments.contains_key("kube-api-qps") {
-            self.yaml = self.yaml.replace(nodes::REQUEST_LIMIT, "");
-        }
-        if section.containerd.is_none() {
-            self.yaml = self.yaml.replace(nodes::STANDARD_PATHS, "");
-        }
-        if section.protect_hosts.is_none() {
-            self.yaml = self.yaml.replace(nodes::PROTECTION, "");
-        }
-        if section.api_keepalive.is_none() {
-            self.yaml = self.yaml.replace(nodes::KEEPALIVE, "");
+        if active.nodes.is_none() {
+            return;
         }
         if active.addons.local_storage.is_none() {
             self.yaml = self.yaml.replace(nodes::LOCAL_STORAGE, "");
@@ -397,11 +365,6 @@ fn render(
     } else {
         nodes::METRICS_SERVER
     };
-    let request_limit = if nodes.is_empty() {
-        ""
-    } else {
-        nodes::REQUEST_LIMIT
-    };
     let mode = if routed {
         "# The API's virtual IP address, at most one per IP family. The holder's routing daemon announces it.
     mode: routed"
@@ -411,7 +374,8 @@ fn render(
     };
     format!(
         "\
-# A cluster with the recommended settings. Create it with `khactl init -f FILE`.
+# Create this cluster with `khactl init -f FILE`. It gets the safe defaults for everything else,
+# which `khactl config show` prints afterwards.
 apiVersion: khactl.io/v1alpha1
 kind: Cluster
 metadata:
@@ -427,13 +391,11 @@ spec:
     #   khactl bundle import bundle.tar.gz
     # Joining hosts fetch them to the same path.
     bundle: {bundle}
-{GOAWAY}{COMPARISON}{request_limit}{nodes}  # Cluster DNS and Service routing. Remove kubeProxy if your network plug-in replaces it.
+{nodes}  # Cluster DNS and Service routing. Remove kubeProxy if your network plug-in replaces it.
   addons:
     coredns: {{}}
     kubeProxy: {{}}
-{metrics_server}  # Encrypt Secrets in etcd, keep an audit log, turn profiling off, give the controllers serving
-  # certificates, and sign service account tokens with RSA.
-{RECOMMENDED_SECURITY}  # Every control-plane host keeps a backup. For one that survives the loss of all their disks, run
+{metrics_server}  # Every control-plane host keeps a backup. For one that survives the loss of all their disks, run
   # `khactl backup keygen --out backup.key`, store that file outside the cluster, and enter the
   # recipient that the command prints.
   # backup:
@@ -478,10 +440,9 @@ mod tests {
     }
 
     #[test]
-    fn the_spec_is_valid_and_has_the_recommended_settings() {
+    fn the_spec_is_valid_and_shows_how_to_add_a_backup() {
         let yaml = rendered("prod", "/srv/bundle");
         validate(&yaml).unwrap();
-        assert!(yaml.contains(RECOMMENDED_SECURITY), "{yaml}");
         assert!(yaml.contains("\n  # backup:\n"), "{yaml}");
     }
 
@@ -499,15 +460,14 @@ mod tests {
             node_bundle: None,
             no_local_storage: false,
             network_policy: false,
+            no_network_policy: false,
             pod_cidr: None,
             service_cidr: None,
         };
-        let active = rendered("prod", store.path().join("v1.34.3").to_str().unwrap())
-            .replace(GOAWAY, "")
-            .replace(COMPARISON, "");
+        let active = rendered("prod", store.path().join("v1.34.3").to_str().unwrap());
         let vips = [Vip::Prefixed("10.77.0.100/24".parse().unwrap())];
         let mut rerun = generate(&vips, &of_rerun(&args, &active).unwrap(), None).unwrap();
-        assert!(rerun.yaml.contains(DEFAULT_COREDNS) && rerun.yaml.contains("goaway-chance"));
+        assert!(rerun.yaml.contains(DEFAULT_COREDNS));
         rerun.keep_defaults_of(&active);
         let normal = |yaml: &str| ClusterSpec::parse(yaml).unwrap().to_yaml();
         assert_eq!(normal(&rerun.yaml), normal(&active));

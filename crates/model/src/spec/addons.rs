@@ -39,7 +39,8 @@ pub struct AddonsSpec {
     /// A StorageClass whose volumes are directories on the nodes. It is installed if this section is present. Requires feature level 4.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub local_storage: Option<LocalStorageSpec>,
-    /// Enforces NetworkPolicies on the built-in network. It is installed if this section is present. Requires feature level 4.
+    /// Enforces NetworkPolicies on the built-in network. A new cluster gets it, and only
+    /// `enabled: false` removes it. Requires feature level 4.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network_policy: Option<NetworkPolicySpec>,
     /// Settings for all kubelets. A change drains and updates the nodes.

@@ -325,6 +325,11 @@ pub struct ControlPlaneSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(example = &"/opt/khactl/bundles/v1.34.3"))]
     pub bundle: Option<String>,
+    /// Whether the API servers get `goaway-chance=0.001`, and the controller managers
+    /// `kube-api-qps=200` and `kube-api-burst=300`, unless `extraArgs` has other values. A new
+    /// cluster gets `true`. Only in `managed` mode. Requires feature level 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recommended_flags: Option<bool>,
     /// Settings for kube-apiserver.
     pub api_server: ApiServerSpec,
     /// Settings for kube-controller-manager.
@@ -449,7 +454,8 @@ pub struct ComponentSpec {
     #[serde(skip_serializing_if = "EtcdProfile::is_default")]
     #[cfg_attr(feature = "schema", schemars(skip))]
     pub profile: EtcdProfile,
-    /// Only for etcd: the time between khad's comparisons of the members. `None` leaves them to etcd.
+    /// Only for etcd: the time between khad's comparisons of the members. `None` leaves them to etcd,
+    /// and so does 0, which is written as `never`.
     #[serde(
         rename = "compareEvery",
         skip_serializing_if = "Option::is_none",
@@ -460,6 +466,11 @@ pub struct ComponentSpec {
 }
 
 impl ComponentSpec {
+    /// How often khad compares etcd's members, if it does.
+    pub fn comparison_interval_s(&self) -> Option<u32> {
+        self.compare_every_s.filter(|seconds| *seconds > 0)
+    }
+
     fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -13,7 +13,7 @@ use super::scalars;
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ContainerdSpec {
     /// Whether containerd uses the drop-ins in `/etc/containerd/conf.d`, and the built-in network the chained plug-ins in
-    /// `/etc/cni/net.d` and `/opt/cni/bin`. Unset, it is off.
+    /// `/etc/cni/net.d` and `/opt/cni/bin`. A new cluster gets `true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standard_paths: Option<bool>,
     /// Whether containerd confines containers with SELinux. The hosts need SELinux and its policy for containers. Unset, it is off.

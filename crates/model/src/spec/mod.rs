@@ -18,6 +18,7 @@ mod cluster;
 mod component_config;
 mod component_fields;
 mod containerd;
+mod defaults;
 mod endpoint;
 mod etcd_profile;
 mod eviction;
@@ -89,6 +90,9 @@ pub use cluster::{
     NetworkSpec, Profile, RaftSpec, VipMode, VipSpec,
 };
 pub use containerd::{ContainerdSpec, RuntimeHandler};
+pub use defaults::{
+    Cost, RECOMMENDED_API_SERVER_FLAGS, RECOMMENDED_CONTROLLER_FLAGS, SAFE_DEFAULTS, SafeDefault,
+};
 pub use endpoint::Endpoint;
 pub use etcd_profile::EtcdProfile;
 pub use eviction::EvictionThresholds;
@@ -118,7 +122,7 @@ pub use repair::RepairSpec;
 pub use schedule::Schedule;
 #[cfg(feature = "schema")]
 pub use schema::json_schema;
-pub use security::{KeyType, RECOMMENDED_SECURITY, SecuritySpec};
+pub use security::{KeyType, SecuritySpec};
 pub use serving::ServingCertificatesSpec;
 pub use taints::split_taint;
 pub use valid::ValidSpec;

@@ -6,7 +6,9 @@ use serde::Serialize;
 
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::pod_settings::{label_key, label_value};
-use super::{ClusterSpec, ExtraArgs, MaxUnavailable, scalars};
+use super::{AddressPrefix, ClusterSpec, ExtraArgs, MaxUnavailable, scalars};
+
+const OWN_FILTER: &str = "Remove it, and let your network plug-in filter the traffic.";
 
 /// `spec.nodes`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -39,13 +41,27 @@ pub struct NodesSpec {
     #[cfg_attr(feature = "schema", schemars(schema_with = "super::schema::max_unavailable", extend("default" = 1)))]
     pub max_unavailable: MaxUnavailable,
     /// Whether each node reserves memory and CPU for its system and the control plane, and stops its Pods before a shutdown. A change
-    /// drains and updates the nodes. Unset, it is off, and the status has an advisory. Requires feature level 3.
+    /// drains and updates the nodes. A new cluster gets `true`. Requires feature level 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protect_hosts: Option<bool>,
     /// Whether the kubelets and kube-proxy leave an API server that has stopped answering after 10 s instead of 45 s. They need that
-    /// behind an external load balancer. A change drains and updates the nodes. Unset, it is off. Requires feature level 6.
+    /// behind an external load balancer. A change drains and updates the nodes. A new cluster gets `true`. Requires feature level 6.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api_keepalive: Option<bool>,
+    /// Whether the kubelets delete unused images early enough to leave space for the built-in
+    /// backup and the trash. A change drains and updates the nodes. A new cluster gets `true`.
+    /// Requires feature level 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prune_images: Option<bool>,
+    /// Whether the hosts of the built-in network drop other machines' connections to the Pod and
+    /// Service ranges. A new cluster gets `true`. Requires feature level 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub block_external: Option<bool>,
+    /// The networks that may reach the Pod and Service ranges despite `blockExternal`. Requires
+    /// feature level 7.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>", extend("items" = super::schema::strings(&["10.77.0.0/24"]))))]
+    pub allow_external_from: Vec<AddressPrefix>,
     /// Drop-ins, runtime handlers, chained CNI plug-ins and SELinux. A change drains and updates the nodes. Requires feature level 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub containerd: Option<super::ContainerdSpec>,
@@ -105,7 +121,7 @@ pub enum ControlPlaneNodes {
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum PodNetwork {
-    /// A VXLAN overlay, which enforces NetworkPolicies only with `addons.networkPolicy`.
+    /// A VXLAN overlay. `addons.networkPolicy` enforces its NetworkPolicies.
     Builtin,
     /// You install a network plug-in.
     None,
@@ -151,6 +167,9 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
         "maxUnavailable",
         "protectHosts",
         "apiKeepalive",
+        "pruneImages",
+        "blockExternal",
+        "allowExternalFrom",
         "fencing",
         "containerd",
         "kubelet",
@@ -188,6 +207,17 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<NodesSpec> {
         fencing: super::fencing::read(r, &nodes),
         protect_hosts: r.optional(&nodes, "protectHosts", scalars::flag),
         api_keepalive: r.optional(&nodes, "apiKeepalive", scalars::flag),
+        prune_images: r.optional(&nodes, "pruneImages", scalars::flag),
+        block_external: r.optional(&nodes, "blockExternal", |scalar| {
+            require_builtin(network, OWN_FILTER)?;
+            scalars::flag(scalar)
+        }),
+        allow_external_from: r
+            .list(&nodes, "allowExternalFrom", |scalar| {
+                require_builtin(network, OWN_FILTER)?;
+                scalars::network("10.77.0.0/24")(scalar)
+            })
+            .unwrap_or_default(),
         kubelet: super::kubelet_args::read(r, &nodes),
         pools: super::pools::read(r, &nodes),
         labels: r.map(&nodes, "labels", label_key, label_value),
@@ -213,14 +243,19 @@ fn network(scalar: Scalar<'_>) -> Result<PodNetwork, Refusal> {
     scalars::word(scalar, &words, "a pod network")
 }
 
+fn require_builtin(network: PodNetwork, advice: &'static str) -> Result<(), Refusal> {
+    match network {
+        PodNetwork::Builtin => Ok(()),
+        PodNetwork::None => Err(Refusal::malformed(
+            "applies only to the built-in network",
+            advice,
+        )),
+    }
+}
+
 /// The hosts drop other traffic to this port, so it is below the node ports and the ephemeral ports.
 fn vxlan_port(scalar: Scalar<'_>, network: PodNetwork) -> Result<u16, Refusal> {
-    if network == PodNetwork::None {
-        return Err(Refusal::malformed(
-            "applies only to the built-in network",
-            "Remove it.",
-        ));
-    }
+    require_builtin(network, "Remove it.")?;
     match scalars::number("a UDP port", 1_024_u16..=29_999)(scalar)? {
         crate::AGENT_PORT => Err(Refusal::malformed(
             "is the port of the VIP's lease",
@@ -231,12 +266,10 @@ fn vxlan_port(scalar: Scalar<'_>, network: PodNetwork) -> Result<u16, Refusal> {
 }
 
 fn mtu(scalar: Scalar<'_>, network: PodNetwork) -> Result<u16, Refusal> {
-    if network == PodNetwork::None {
-        return Err(Refusal::malformed(
-            "applies only to the built-in network",
-            "Remove it, and set the MTU in your network plug-in.",
-        ));
-    }
+    require_builtin(
+        network,
+        "Remove it, and set the MTU in your network plug-in.",
+    )?;
     scalars::number("an MTU in bytes", NodesSpec::MTU_MIN..=65_000)(scalar)
 }
 

@@ -327,6 +327,7 @@ fn control_plane(r: &mut Reader, spec: &Fields<'_>) -> ControlPlaneSpec {
         "external",
         "kubernetesVersion",
         "bundle",
+        "recommendedFlags",
         "apiServer",
         "controllerManager",
         "scheduler",
@@ -362,6 +363,7 @@ fn control_plane(r: &mut Reader, spec: &Fields<'_>) -> ControlPlaneSpec {
             .then_some(ExternalSpec { backends }),
         kubernetes_version,
         bundle,
+        recommended_flags: r.optional(&plane, "recommendedFlags", scalars::flag),
         api_server,
         controller_manager: component(
             r,
@@ -393,6 +395,7 @@ fn refuse_fields_of_the_other_mode(r: &mut Reader, plane: &Fields<'_>, read: &Co
     let mut refused = vec![
         "kubernetesVersion",
         "bundle",
+        "recommendedFlags",
         "etcd",
         "controllerManager",
         "scheduler",
@@ -469,7 +472,10 @@ fn component(
     }
     ComponentSpec {
         profile: super::etcd_profile::read(r, &section, &extra_args),
-        compare_every_s: r.optional(&section, "compareEvery", super::repair::interval),
+        compare_every_s: r.optional(&section, "compareEvery", |scalar| match scalar.text {
+            "never" => Ok(0),
+            _ => super::repair::interval(scalar),
+        }),
         extra_args,
         extra_env: extra_args::environment(r, &section, component),
         probes: probe_reading::probes(r, &section, component),

@@ -61,6 +61,7 @@ pub(super) fn optional_with_unit<S: Serializer>(
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     match seconds {
+        Some(0) => serializer.serialize_str("never"),
         Some(seconds) => with_unit(seconds, serializer),
         None => serializer.serialize_none(),
     }

@@ -56,7 +56,8 @@ impl JsonSchema for EtcdSpec {
             let profile = json!({"description": description, "type": "string", "enum": ["standard", "fast"], "default": "standard"});
             properties.insert("profile".to_owned(), profile);
             let description = "How often khad compares the members' data, from 1s to 24h, in place of etcd's own periodic check, which \
-                               can stop writes for seconds. Adding or removing it restarts etcd. Requires feature level 6.";
+                               can stop writes for seconds. `never` leaves the check to etcd. A change between the two \
+                               restarts etcd. A new cluster gets `4h`. Requires feature level 6, and `never` level 7.";
             let interval =
                 json!({"description": description, "type": "string", "examples": ["4h"]});
             properties.insert("compareEvery".to_owned(), interval);

@@ -1,4 +1,4 @@
-//! `spec.security`: hardening that is opt-in, because a new default would change the meaning of existing specs.
+//! `spec.security`. A new cluster gets the safe value of each absent field (see `defaults`).
 
 use serde::Serialize;
 
@@ -7,32 +7,42 @@ use super::problem::Code;
 use super::{ClusterSpec, scalars};
 use crate::component::ComponentName;
 
-/// The section with the recommended values, indented for `spec`.
-pub const RECOMMENDED_SECURITY: &str = "  security:
-    encryptSecrets: true
-    audit: true
-    profiling: false
-    controllerCertificates: true
-    serviceAccountKey: rsa
-";
-
 /// `spec.security`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
 pub struct SecuritySpec {
-    /// Whether Secrets are encrypted in etcd with a key that khactl manages. It cannot be turned off again.
-    pub encrypt_secrets: bool,
-    /// Whether the API servers write an audit log to `/var/log/khactl/audit`, at most 1.1 GB on each host.
-    pub audit: bool,
-    /// Whether the Kubernetes components serve `/debug/pprof`.
-    pub profiling: bool,
-    /// Whether kube-controller-manager and kube-scheduler serve with certificates of the cluster CA, and not with self-signed ones.
-    pub controller_certificates: bool,
-    /// The type of the service account key that `khactl init` or the next rotation generates. Some cloud identity services
-    /// accept only `rsa`.
-    pub service_account_key: KeyType,
+    /// Whether Secrets are encrypted in etcd with a key that khactl manages. It cannot be turned
+    /// off again. A new cluster gets `true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encrypt_secrets: Option<bool>,
+    /// Whether the API servers write an audit log to `/var/log/khactl/audit`, at most 1.1 GB on
+    /// each host. A new cluster gets `true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audit: Option<bool>,
+    /// Whether the Kubernetes components serve `/debug/pprof`. A new cluster gets `false`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub profiling: Option<bool>,
+    /// Whether kube-controller-manager and kube-scheduler serve with certificates of the cluster
+    /// CA, and not with self-signed ones. A new cluster gets `true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub controller_certificates: Option<bool>,
+    /// The type of the service account key that `khactl init` or the next rotation generates. Some
+    /// cloud identity services accept only `rsa`, which a new cluster gets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service_account_key: Option<KeyType>,
+    /// Whether Pod Security enforces `baseline` outside kube-system, unless `extraArgs` names an
+    /// admission configuration. A new cluster gets `true`. Requires feature level 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_security: Option<bool>,
+    /// Whether the API servers verify the kubelets' certificates, if khactl signs all of them. A
+    /// new cluster gets `true`. Requires feature level 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verify_kubelets: Option<bool>,
+    /// Whether `NodeRestriction` stays on when `extraArgs` enables other admission plug-ins. A new
+    /// cluster gets `true`. Requires feature level 7.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_restriction: Option<bool>,
 }
 
 /// `spec.security.serviceAccountKey`
@@ -46,18 +56,6 @@ pub enum KeyType {
     Rsa,
 }
 
-impl Default for SecuritySpec {
-    fn default() -> Self {
-        Self {
-            encrypt_secrets: false,
-            audit: false,
-            profiling: true,
-            controller_certificates: false,
-            service_account_key: KeyType::Ecdsa,
-        }
-    }
-}
-
 impl SecuritySpec {
     #[expect(
         clippy::trivially_copy_pass_by_ref,
@@ -67,14 +65,71 @@ impl SecuritySpec {
         *self == Self::default()
     }
 
+    /// Whether `encryptSecrets` is on.
+    pub fn encrypts(self) -> bool {
+        self.encrypt_secrets == Some(true)
+    }
+
+    /// Whether `audit` is on.
+    pub fn audits(self) -> bool {
+        self.audit == Some(true)
+    }
+
+    /// Whether the components serve `/debug/pprof`.
+    pub fn profiles(self) -> bool {
+        self.profiling != Some(false)
+    }
+
+    /// Whether `controllerCertificates` is on.
+    pub fn has_controller_certificates(self) -> bool {
+        self.controller_certificates == Some(true)
+    }
+
+    /// The type of the next service account key.
+    pub fn key_type(self) -> KeyType {
+        self.service_account_key.unwrap_or(KeyType::Ecdsa)
+    }
+
+    /// Releases up to 0.7.0 stored all of their five fields if one was set. In such a section, an
+    /// unsafe value is not known to be the operator's choice.
+    pub(super) fn is_written_out(self) -> bool {
+        let older = [
+            self.encrypt_secrets,
+            self.audit,
+            self.profiling,
+            self.controller_certificates,
+        ];
+        let newer = [
+            self.pod_security,
+            self.verify_kubelets,
+            self.node_restriction,
+        ];
+        self.service_account_key.is_some() && !older.contains(&None) && newer == [None; 3]
+    }
+
+    /// The same settings, without the fields that were only written out.
+    pub(super) fn chosen(self) -> Self {
+        if !self.is_written_out() {
+            return self;
+        }
+        Self {
+            encrypt_secrets: self.encrypt_secrets.filter(|on| *on),
+            audit: self.audit.filter(|on| *on),
+            profiling: self.profiling.filter(|on| !on),
+            controller_certificates: self.controller_certificates.filter(|on| *on),
+            service_account_key: self.service_account_key.filter(|key| *key == KeyType::Rsa),
+            ..self
+        }
+    }
+
     /// Whether a change to `other` changes the component's arguments.
     pub fn restarts(self, other: Self, component: ComponentName) -> bool {
         let own = match component {
             ComponentName::Khavip | ComponentName::Etcd => return false,
-            ComponentName::KubeApiserver => self.audit != other.audit,
-            _ => self.controller_certificates != other.controller_certificates,
+            ComponentName::KubeApiserver => self.audits() != other.audits(),
+            _ => self.has_controller_certificates() != other.has_controller_certificates(),
         };
-        own || self.profiling != other.profiling
+        own || self.profiles() != other.profiles()
     }
 }
 
@@ -85,39 +140,35 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> SecuritySpec {
         "profiling",
         "controllerCertificates",
         "serviceAccountKey",
+        "podSecurity",
+        "verifyKubelets",
+        "nodeRestriction",
     ];
     let section = r.section(spec, "security", &known);
-    let default = SecuritySpec::default();
-    let mut flag = |name, default| r.value(&section, name, default, scalars::flag);
+    let mut flag = |name| r.optional(&section, name, scalars::flag);
     SecuritySpec {
-        encrypt_secrets: flag("encryptSecrets", default.encrypt_secrets),
-        audit: flag("audit", default.audit),
-        profiling: flag("profiling", default.profiling),
-        controller_certificates: flag("controllerCertificates", default.controller_certificates),
-        service_account_key: r.value(
-            &section,
-            "serviceAccountKey",
-            default.service_account_key,
-            |scalar| {
-                scalars::word(
-                    scalar,
-                    &[("ecdsa", KeyType::Ecdsa), ("rsa", KeyType::Rsa)],
-                    "a key type",
-                )
-            },
-        ),
+        encrypt_secrets: flag("encryptSecrets"),
+        audit: flag("audit"),
+        profiling: flag("profiling"),
+        controller_certificates: flag("controllerCertificates"),
+        pod_security: flag("podSecurity"),
+        verify_kubelets: flag("verifyKubelets"),
+        node_restriction: flag("nodeRestriction"),
+        service_account_key: r.optional(&section, "serviceAccountKey", |scalar| {
+            let types = [("ecdsa", KeyType::Ecdsa), ("rsa", KeyType::Rsa)];
+            scalars::word(scalar, &types, "a key type")
+        }),
     }
 }
 
-pub(super) fn validate(spec: &ClusterSpec, r: &mut Reader) {
+/// Why khactl cannot encrypt this cluster's Secrets, and what to do instead.
+pub(super) fn obstacle_to_encryption(spec: &ClusterSpec) -> Option<(&'static str, &'static str)> {
     let arguments = &spec.control_plane.api_server.extra_args;
-    if spec.security.encrypt_secrets && arguments.contains_key("encryption-provider-config") {
-        r.problem(
-            "spec.security.encryptSecrets",
-            Code::Exclusive,
+    if arguments.contains_key("encryption-provider-config") {
+        return Some((
             "the API server also has its own encryption-provider-config in extraArgs",
             "Keep the one that the cluster already uses.",
-        );
+        ));
     }
     let mut overrides = arguments
         .get("etcd-servers-overrides")
@@ -125,12 +176,20 @@ pub(super) fn validate(spec: &ClusterSpec, r: &mut Reader) {
         .flat_map(|list| list.split(','));
     let elsewhere = arguments.contains_key("etcd-servers")
         || overrides.any(|entry| !entry.starts_with("/events#"));
-    if spec.security.encrypt_secrets && elsewhere {
+    elsewhere.then_some((
+        "extraArgs sends objects to another etcd, in which khactl cannot check their encryption",
+        "Use an encryption configuration of your own.",
+    ))
+}
+
+pub(super) fn validate(spec: &ClusterSpec, r: &mut Reader) {
+    if let Some((cause, advice)) = obstacle_to_encryption(spec).filter(|_| spec.security.encrypts())
+    {
         r.problem(
-"spec.security.encryptSecrets",
-Code::Exclusive,
-"extraArgs sends objects to another etcd, in which khactl cannot check their encryption",
-"Use an encryption configuration of your own.",
-);
+            "spec.security.encryptSecrets",
+            Code::Exclusive,
+            cause,
+            advice,
+        );
     }
 }

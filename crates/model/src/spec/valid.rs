@@ -11,6 +11,7 @@ use super::cluster::{
     API_VERSION, BalancerSpec, ClusterSpec, ControlPlaneSpec, KIND, Mode, NetworkSpec, RaftSpec,
     VipSpec,
 };
+use super::defaults::{self, SafeDefault};
 use super::position::Positions;
 use super::problem::{Code, Problem, SpecProblems};
 use super::{AddonsSpec, Endpoint, FileSpec, component_config, pasted, reading, validation};
@@ -152,38 +153,65 @@ impl ValidSpec {
         self
     }
 
-    /// The same with the `protectHosts`, `apiKeepalive` and `containerd` of `earlier`, unless it has its own.
+    /// The same with the safe value of each default that it does not mention.
     #[must_use]
-    pub fn with_protection_of(mut self, earlier: &ClusterSpec) -> Self {
-        if let Some((nodes, earlier)) = self.spec.nodes.as_mut().zip(earlier.nodes.as_ref()) {
-            nodes.protect_hosts = nodes.protect_hosts.or(earlier.protect_hosts);
-            nodes.api_keepalive = nodes.api_keepalive.or(earlier.api_keepalive);
-            if nodes.containerd.is_none() {
-                nodes.containerd.clone_from(&earlier.containerd);
-            }
-            if let Some((own, earlier)) = nodes.containerd.as_mut().zip(earlier.containerd.as_ref())
-            {
-                own.standard_paths = own.standard_paths.or(earlier.standard_paths);
-            }
+    pub fn for_new_cluster(mut self) -> Self {
+        defaults::set_all(&mut self.spec);
+        self
+    }
+
+    /// The same with the value in `active` of each default that it does not mention.
+    #[must_use]
+    pub fn with_defaults_of(mut self, active: &ClusterSpec) -> Self {
+        defaults::keep(&mut self.spec, active);
+        self
+    }
+
+    /// The same with the nodes' defaults, if `active` has no nodes that they could disturb.
+    #[must_use]
+    pub fn with_defaults_for_new_nodes(mut self, active: &ClusterSpec) -> Self {
+        defaults::set_for_new_nodes(&mut self.spec, active);
+        self
+    }
+
+    /// The same with one default turned on.
+    #[must_use]
+    pub fn with_default(mut self, default: &SafeDefault) -> Self {
+        defaults::set(&mut self.spec, default);
+        self
+    }
+
+    /// The same with the recommended flags that `earlier` has in `extraArgs`, unless it has its own.
+    #[must_use]
+    pub fn with_flags_of(mut self, earlier: &ClusterSpec) -> Self {
+        defaults::keep_flags(&mut self.spec, earlier);
+        self
+    }
+
+    /// The same with the `containerd` of `earlier`, unless it has its own.
+    #[must_use]
+    pub fn with_containerd_of(mut self, earlier: &ClusterSpec) -> Self {
+        if let Some((nodes, earlier)) = self.spec.nodes.as_mut().zip(earlier.nodes.as_ref())
+            && nodes.containerd.is_none()
+        {
+            nodes.containerd.clone_from(&earlier.containerd);
         }
         self
     }
 
-    /// The same with the `metricsServer`, `localStorage` and `networkPolicy` of `earlier`, if it has nodes and no such section of its own.
+    /// The same with the `metricsServer` and `localStorage` of `earlier`, if it has nodes and no
+    /// such section of its own.
     #[must_use]
     pub fn with_addons_of(mut self, earlier: &ClusterSpec) -> Self {
-        let Some(network) = self.spec.nodes.as_ref().map(|nodes| nodes.network) else {
+        if self.spec.nodes.is_none() {
             return self;
-        };
+        }
         let (own, earlier) = (&mut self.spec.addons, &earlier.addons);
         if own.metrics_server.is_none() {
             own.metrics_server.clone_from(&earlier.metrics_server);
         }
         if own.local_storage.is_none() {
             own.local_storage.clone_from(&earlier.local_storage);
-        }
-        if own.network_policy.is_none() && network == super::PodNetwork::Builtin {
-            own.network_policy.clone_from(&earlier.network_policy);
         }
         self
     }

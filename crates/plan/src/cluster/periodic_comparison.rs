@@ -2,15 +2,11 @@
 //!
 //! etcd's check hashes each member from the disk, which stops writes for seconds with much data.
 
-use khactl_errors::codes;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::ClusterState;
-use khactl_model::status::Problem;
 
 use super::comparison::{Comparison, voters};
 
-/// The feature level of `compareEvery`.
-const LEVEL: u32 = 6;
 /// The longest wait after a comparison that lacks a voter.
 const RETRY_S: u32 = 1_800;
 
@@ -44,7 +40,7 @@ impl Timer {
         is_leading: bool,
         now_ms: u64,
     ) -> bool {
-        let every_s = spec.control_plane.etcd.compare_every_s;
+        let every_s = spec.control_plane.etcd.comparison_interval_s();
         let every_s = every_s.map(|s| {
             if self.is_incomplete {
                 s.min(RETRY_S)
@@ -58,19 +54,4 @@ impl Timer {
         *self = Self::new(now_ms);
         is_leading && voters(state).len() > 1 && !state.restore_stops_api()
     }
-}
-
-/// An operator who has chosen an interval for etcd's own check gets no advisory.
-pub fn advisory(spec: &ClusterSpec, state: &ClusterState) -> Option<Problem> {
-    let etcd = &spec.control_plane.etcd;
-    let mut flags = etcd.extra_args.keys();
-    let is_chosen =
-        etcd.compare_every_s.is_some() || flags.any(|flag| flag.ends_with("corrupt-check-time"));
-    (state.feature_level >= LEVEL && voters(state).len() > 1 && !is_chosen).then(|| Problem {
-        code: codes::ETCD_CHECKS_ITSELF.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: "etcd checks its members for corruption every four hours, which can stop writes for seconds when it has much data".to_owned(),
-        advice: "add `compareEvery: 4h` under spec.controlPlane.etcd, which restarts the etcd members in turn".to_owned(),
-    })
 }

@@ -1,4 +1,4 @@
-//! The API server's audit log under `spec.security.audit`.
+//! The API server's audit log under `spec.security.audits()`.
 
 use crate::host::cx::{Cx, Paths};
 use crate::host::flags::Flags;
@@ -34,7 +34,7 @@ pub(crate) fn policy_path(paths: &Paths) -> String {
 
 /// At most eleven files of 100 MB.
 pub(crate) fn add_flags(cx: &Cx<'_>, flags: &mut Flags) {
-    if cx.spec.security.audit {
+    if cx.spec.security.audits() {
         flags
             .set("audit-policy-file", policy_path(cx.paths))
             .set("audit-log-path", format!("{AUDIT_DIRECTORY}/audit.log"))

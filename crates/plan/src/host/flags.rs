@@ -40,10 +40,12 @@ impl Flags {
         if let Some((upgrade, Stage::Emulated)) = cx.state.upgraded(cx.host.id, component) {
             self.set("emulated-version", minor_of(&upgrade.from.kubernetes));
         }
-        if !cx.spec.security.profiling {
+        if !cx.spec.security.profiles() {
             self.set("profiling", "false");
         }
-        if cx.spec.security.controller_certificates && component != ComponentName::KubeApiserver {
+        if cx.spec.security.has_controller_certificates()
+            && component != ComponentName::KubeApiserver
+        {
             let pki = cx.paths.pki(component.as_str());
             self.set("tls-cert-file", format!("{pki}/serving.crt"))
                 .set("tls-private-key-file", format!("{pki}/serving.key"));

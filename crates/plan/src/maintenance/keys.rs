@@ -7,7 +7,7 @@ use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName::{
     self, KubeApiserver, KubeControllerManager, KubeScheduler,
 };
-use khactl_model::spec::{ClusterSpec, KeyType, Mode};
+use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{ClusterState, Key, Operation, OperationState};
 use khactl_model::status::{ClusterStatus, Problem};
 
@@ -78,7 +78,7 @@ fn is_khactls(component: ComponentName, path: &str) -> bool {
 
 /// Whether the leader has to turn encryption on. A rollout may still be removing the operator's own configuration.
 pub fn lacks_encryption(spec: &ClusterSpec, state: &ClusterState) -> bool {
-    spec.security.encrypt_secrets
+    spec.security.encrypts()
         && !state.manages_encryption()
         && !spec
             .control_plane
@@ -128,13 +128,8 @@ pub fn why_not_rewritten(secret: &str, key: &str, not_found: Option<&str>) -> St
     format!("Secret {secret} keeps its old key ({key}) because {cause}")
 }
 
-/// Adds the paused rotation and the missing hardening to a status. `has_rsa` is about the active service account key.
-pub fn describe(
-    status: &mut ClusterStatus,
-    spec: &ClusterSpec,
-    state: &ClusterState,
-    has_rsa: bool,
-) {
+/// Adds the paused rotation to a status.
+pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
     let found = |code: &str, text: String, advice: &str| Problem {
         code: code.to_owned(),
         host: String::new(),
@@ -159,46 +154,5 @@ pub fn describe(
                 ..found(codes::OPERATION_HALTED, text, advice)
             }),
         }
-    }
-    if spec.control_plane.mode != Mode::Managed {
-        return;
-    }
-    let (security, arguments) = (spec.security, &spec.control_plane.api_server.extra_args);
-    let encrypts = security.encrypt_secrets
-        || state.manages_encryption()
-        || arguments.contains_key(crate::spec::encryption::FLAG);
-    let rsa = if security.service_account_key == KeyType::Rsa {
-        "an RSA service account key, until `khactl certs rotate-ca service-account`"
-    } else {
-        "an RSA service account key"
-    };
-    let settings = [
-        (encrypts, "encryption of Secrets"),
-        (
-            security.audit || arguments.contains_key("audit-policy-file"),
-            "an audit log",
-        ),
-        (!security.profiling, "profiling turned off"),
-        (
-            security.controller_certificates,
-            "serving certificates for the controllers",
-        ),
-        (has_rsa, rsa),
-    ];
-    let lacking: Vec<_> = settings
-        .iter()
-        .filter(|(has, _)| !has)
-        .map(|(_, what)| *what)
-        .collect();
-    if !lacking.is_empty() {
-        let text = format!(
-            "the cluster lacks recommended settings: {}",
-            lacking.join(", ")
-        );
-        status.advisories.push(found(
-            codes::NOT_HARDENED,
-            text,
-            "set them in spec.security; see docs/operating/security.md",
-        ));
     }
 }

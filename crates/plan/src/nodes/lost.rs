@@ -12,12 +12,10 @@ mod verdict;
 
 use std::collections::BTreeSet;
 
-use khactl_errors::codes;
 use khactl_model::automation::Switch;
 use khactl_model::nodes::{NodeFacts, Peer, Reach};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::ClusterState;
-use khactl_model::status::Problem;
 
 pub use probes::{KUBELET_PORT, Probes, Target};
 pub use verdict::{Evidence, Verdict};
@@ -26,9 +24,6 @@ pub use verdict::{Evidence, Verdict};
 const RESET_AFTER_MS: u64 = 10_000;
 /// Every node probes each of these before it resets a connection.
 const RESET_NODES_MAX: usize = 100;
-
-/// The controller manager's flag that limits how fast it updates EndpointSlices.
-pub const REQUEST_LIMIT_FLAG: &str = "kube-api-qps";
 
 /// Whether khactl acts on lost nodes. Otherwise it only reports them.
 pub fn acts(spec: &ClusterSpec, state: &ClusterState) -> bool {
@@ -75,21 +70,4 @@ pub fn to_reset(
         ranges: record.pod_cidrs.clone(),
     });
     peers.take(RESET_NODES_MAX).collect()
-}
-
-/// The advisory for a spec that leaves the controller manager's request limit at its default.
-pub fn advisory(spec: &ClusterSpec, state: &ClusterState) -> Option<Problem> {
-    let arguments = &spec.control_plane.controller_manager.extra_args;
-    let applies =
-        spec.nodes.is_some() && acts(spec, state) && !arguments.contains_key(REQUEST_LIMIT_FLAG);
-    applies.then(|| Problem {
-        code: codes::NODE_STATUS_REQUEST_LIMIT.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: "the controller manager's default request limit delays the removal of a lost node's Pods from many Services"
-            .to_owned(),
-        advice: "add `kube-api-qps: \"200\"` and `kube-api-burst: \"300\"` under spec.controlPlane.controllerManager.extraArgs, \
-                 which restarts the controller managers in turn"
-            .to_owned(),
-    })
 }

@@ -3,10 +3,7 @@
 //! Each node derives them from its own size and role. A release that changes these figures would restart the kubelets without a
 //! drain, and they would reject the Pods that no longer fit. Other figures therefore need another value in the spec.
 
-use khactl_errors::codes;
 use khactl_model::nodes::NodeConfig;
-use khactl_model::spec::ClusterSpec;
-use khactl_model::status::Problem;
 use serde_json::{Map, Value, json};
 
 /// In MiB: the least memory of a host, what it reserves for the system, and what a member also reserves for the control plane. The
@@ -92,29 +89,9 @@ fn delay_shutdown(kubelet: &mut Map<String, Value>) {
     }
 }
 
-/// The advisory for a spec that neither enables nor declines the protection.
-pub fn advisory(spec: &ClusterSpec, feature_level: u32) -> Option<Problem> {
-    let first = if feature_level < 3 {
-        "run `khactl upgrade features`, then "
-    } else {
-        ""
-    };
-    spec.nodes.as_ref()?.protect_hosts.is_none().then(|| Problem {
-        code: codes::HOSTS_UNPROTECTED.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: "khactl reserves no memory or CPU for the nodes' system and the control plane, and does not stop Pods before a shutdown"
-            .to_owned(),
-        advice: format!(
-            "upgrade khactl on all nodes, then {first}add `protectHosts: true` under spec.nodes, which drains and updates the nodes \
-             in turn; set it to `false` if you configure the kubelets yourself"
-        ),
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use khactl_model::spec::ValidSpec;
+    use khactl_model::spec::{ClusterSpec, ValidSpec};
     use proptest::prelude::*;
 
     use super::*;
@@ -241,28 +218,5 @@ mod tests {
         fn a_larger_host_never_reserves_less(memory_mib in 0_u64..100_000, more in 0_u64..10_000) {
             prop_assert!(reserved_mib(Some(memory_mib)) <= reserved_mib(Some(memory_mib + more)));
         }
-    }
-
-    #[test]
-    fn the_advisory_lasts_until_the_spec_decides() {
-        let advice = |nodes, level| advisory(&spec(nodes, ""), level).map(|found| found.advice);
-        assert!(advice("", 2).unwrap().contains("upgrade features"));
-        assert!(!advice("", 3).unwrap().contains("upgrade features"));
-        assert_eq!(advice("protectHosts: true", 3), None);
-        assert_eq!(advice("protectHosts: false", 3), None);
-    }
-
-    #[test]
-    fn a_restore_keeps_the_backups_choice_unless_its_file_has_one() {
-        let restored = |file, backup| {
-            let restored = spec(file, "").with_protection_of(&spec(backup, ""));
-            restored.nodes.as_ref().unwrap().protect_hosts
-        };
-        assert_eq!(restored("", ""), None);
-        assert_eq!(restored("", "protectHosts: true"), Some(true));
-        assert_eq!(
-            restored("protectHosts: false", "protectHosts: true"),
-            Some(false)
-        );
     }
 }

@@ -1,6 +1,5 @@
-//! One host with the secure settings: a short pass through an upgrade, a rotation of every key and a restore.
+//! One host with the default settings: a short pass through an upgrade, a rotation of every key and a restore.
 
-use khactl_model::spec::RECOMMENDED_SECURITY;
 use khactl_tests::{BundleCopy, Cluster, SOON, SPEC, by_tier, until};
 
 use super::{
@@ -14,7 +13,7 @@ const FILES: &str = "    apiServer:\n      extraArgs: {token-auth-file: /var/lib
 fn a_hardened_host_is_upgraded_and_keeps_its_secrets_through_a_rotation_and_a_restore() {
     let cluster = Cluster::boot("harden", 1);
     let plain = format!("{}{FILES}", cluster.spec().yaml());
-    cluster.form_from(&format!("{plain}{RECOMMENDED_SECURITY}"));
+    cluster.form_from(&plain);
     a_new_secret_is_nowhere_on_disk(&cluster);
     let first_key = assert_all_encrypted(&cluster);
     a_damaged_encryption_configuration_is_rewritten(&cluster);
@@ -23,10 +22,7 @@ fn a_hardened_host_is_upgraded_and_keeps_its_secrets_through_a_rotation_and_a_re
     cluster.write(
         "cp1",
         SPEC,
-        &format!(
-            "{plain}{}",
-            RECOMMENDED_SECURITY.replace("encryptSecrets: true", "encryptSecrets: false")
-        ),
+        &format!("{plain}  security: {{encryptSecrets: false}}\n"),
     );
     let kept = khactl(&cluster, "cp1", &format!("config apply -f {SPEC}")).ok();
     assert!(kept.contains("encryption cannot be turned off"), "{kept}");

@@ -1,7 +1,6 @@
 //! A running cluster of three hosts and a worker gets the secure settings, and then each key is rotated under traffic.
 
 use khactl_lab::{ADDONS, VIP};
-use khactl_model::spec::RECOMMENDED_SECURITY;
 use khactl_tests::{Cluster, SOON, until};
 use serde_json::json;
 
@@ -17,15 +16,16 @@ const STOLEN: &str = "/etc/khactl/stolen";
 #[test]
 fn long_every_key_is_rotated_under_traffic_and_the_old_ones_are_refused() {
     let cluster = Cluster::boot_with_workers("rotate", 3, 1);
-    cluster.form_from(&format!("{}{ADDONS}", cluster.spec().yaml()));
+    let plain = "  security: {encryptSecrets: false}\n";
+    cluster.form_from(&format!("{}{ADDONS}{plain}", cluster.spec().yaml()));
     let traffic = Traffic::prepare(&cluster);
     let token = cluster.create_shop();
     cluster.sh("cp3", &format!("cp -rL /var/lib/khactl/pki {STOLEN}"));
     let rotate = |names: &str| khactl(&cluster, "cp2", &format!("certs rotate-ca {names}")).ok();
     let resume = || khactl(&cluster, "cp1", "certs continue --drop").ok();
 
-    traffic.during("secure settings", || {
-        cluster.apply_with(&format!("{ADDONS}{RECOMMENDED_SECURITY}"));
+    traffic.during("encryption", || {
+        khactl(&cluster, "cp1", "config defaults encryptSecrets --yes").ok();
         until("encryption is on", ROLLING, || {
             let status = cluster.leaders_status()?;
             (status.operations.iter().all(|known| known.state == "done")

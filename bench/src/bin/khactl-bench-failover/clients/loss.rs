@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use khactl_lab::Signal;
 use khactl_lab::measure::{micros, now_us};
-use khactl_model::spec::RECOMMENDED_SECURITY;
 use khactl_tests::{Cluster, Extension, LONG, Place, Random, SOON, Series, built_bundle, until};
 
 use super::figures::Figures;
@@ -53,7 +52,7 @@ pub(super) fn measure(roles: Roles, rounds: usize) -> anyhow::Result<Figures> {
     // The arguments, the security settings and the reservations are those of a new spec.
     cluster.form_from(&format!(
         "{}    apiServer: {{extraSans: [{}], extraArgs: {{goaway-chance: '0.001'}}}}\n    \
-         controllerManager: {{extraArgs: {{kube-api-qps: '200', kube-api-burst: '300'}}}}\n{}{RECOMMENDED_SECURITY}",
+         controllerManager: {{extraArgs: {{kube-api-qps: '200', kube-api-burst: '300'}}}}\n{}",
         cluster.spec().yaml(),
         Contender::KeepalivedHaproxy.vip(),
         cluster.node_sections("controlPlane: schedulable, protectHosts: true")

@@ -464,12 +464,14 @@ fn spec_of<'a>(
             "use a spec in managed mode",
         ));
     }
-    // A file that was generated for the restore cannot know this setting, and a change of it would drain every node.
+    // A file that was generated for the restore cannot know these settings.
     let spec = match state.readable_spec() {
         Some(earlier) => spec
             .with_addons_of(&earlier)
             .with_addon_versions_of(&earlier)
-            .with_protection_of(&earlier),
+            .with_containerd_of(&earlier)
+            .with_flags_of(&earlier)
+            .with_defaults_of(&earlier),
         None => spec,
     };
     Ok((spec, file))

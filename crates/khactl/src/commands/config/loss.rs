@@ -4,7 +4,7 @@ use khactl_proto::v1::ConfigChange;
 use serde_json::Value;
 
 /// The values with which a setting is absent or off.
-const OFF: [&str; 6] = ["", "null", "false", "[]", "report", "none"];
+const OFF: [&str; 7] = ["", "null", "false", "[]", "report", "none", "never"];
 /// Switches, and sections with switches, that are on while the stored spec omits them.
 const ON_UNLESS_SET: [&str; 4] = [
     "spec.backup.builtIn",
@@ -13,7 +13,8 @@ const ON_UNLESS_SET: [&str; 4] = [
     "spec.repair.",
 ];
 /// Settings that only fall back to another value if they are absent.
-const ALWAYS_IN_EFFECT: [&str; 3] = [
+const ALWAYS_IN_EFFECT: [&str; 4] = [
+    "spec.security.serviceAccountKey",
     "spec.vip.profile",
     "spec.vip.leaseMs",
     "spec.repair.minInterval",
@@ -28,6 +29,8 @@ pub(super) fn is_loss(change: &ConfigChange) -> bool {
     let is_flag = path.contains(".extraArgs.");
     match (change.before.as_str(), change.after.as_str()) {
         _ if ALWAYS_IN_EFFECT.contains(&path) => false,
+        (before, _) if path == "spec.security.profiling" => before == "false",
+        ("", _) if path == "spec.controlPlane.recommendedFlags" => false,
         // khactl does not know the default of a flag or a variable.
         ("", _) if is_flag || path.contains(".extraEnv.") => false,
         ("", "false") => ON_UNLESS_SET.iter().any(|it| path.starts_with(it)),
@@ -106,6 +109,10 @@ mod tests {
             (flag, "A,B", "A,C", true),
             (flag, r#"["a","b"]"#, "a", true),
             (probe, "", "false", true),
+            ("spec.security.profiling", "false", "true", true),
+            ("spec.security.profiling", "true", "false", false),
+            ("spec.controlPlane.recommendedFlags", "", "false", false),
+            ("spec.controlPlane.etcd.compareEvery", "4h", "never", true),
             (command, r#"["/bin/a","-x"]"#, r#"["/bin/b"]"#, false),
             (command, r#"["/bin/a"]"#, "", true),
             ("spec.backup.recipients", r#"["a"]"#, r#"["b"]"#, true),

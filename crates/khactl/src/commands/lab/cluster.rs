@@ -259,8 +259,7 @@ fn spec(lab: &Lab, service_port: Option<u16>) -> Result<String, Failure> {
     let version = manifest(&outside)?.kubernetes;
     let nodes = lab.node_bundle_inside().map(|bundle| {
         format!(
-            "    controllerManager: {{extraArgs: {{kube-api-qps: '200', kube-api-burst: '300'}}}}\n  \
-             nodes:\n    bundle: {}\n    controlPlane: tainted\n    protectHosts: true\n    apiKeepalive: true\n    containerd: {{standardPaths: true}}\n",
+            "  nodes:\n    bundle: {}\n    controlPlane: tainted\n",
             bundle.display()
         )
     });
@@ -283,20 +282,13 @@ fn spec(lab: &Lab, service_port: Option<u16>) -> Result<String, Failure> {
          \x20   addresses: [{VIP}/{prefix}]\n{mode}{ports}\
          \x20 controlPlane:\n\
          \x20   kubernetesVersion: {version}\n\
-         \x20   bundle: {bundle}\n\
-         \x20   apiServer: {{extraArgs: {{goaway-chance: '0.001'}}}}\n\
-         \x20   etcd: {{compareEvery: 4h}}\n{nodes}{addons}{metrics}{security}",
-        // The lab has no image of it.
-        metrics = nodes
-            .as_ref()
-            .map_or("", |_| "    metricsServer: {enabled: false}\n"),
+         \x20   bundle: {bundle}\n{nodes}{addons}{declined}",
+        // The lab has no images of these.
+        declined = nodes.as_ref().map_or("", |_| {
+            "    metricsServer: {enabled: false}\n    networkPolicy: {enabled: false}\n"
+        }),
         nodes = nodes.unwrap_or_default(),
         addons = if runs_pods(lab) { ADDONS } else { "" },
-        security = if runs_pods(lab) {
-            khactl_model::spec::RECOMMENDED_SECURITY
-        } else {
-            ""
-        },
         name = lab.name(),
         bundle = inside.display(),
     ))

@@ -7,38 +7,15 @@ use khactl_bundle::{Imported, Source, host_arch, node};
 use super::{Bundle, quoted};
 use crate::cli::NewSpecArgs;
 
-/// The lines that 0.3.0 did not generate.
-pub(super) const PROTECTION: &str = "    # Reserve memory and CPU for the system and the control plane, and stop Pods before a shutdown.
-    protectHosts: true
-";
-
 /// The lines under `addons` that 0.3.0 did not generate.
 pub(super) const METRICS_SERVER: &str = "    # For `kubectl top` and autoscaling.
     metricsServer: {}
-";
-
-/// The lines under `controlPlane` that 0.3.0 did not generate.
-pub(super) const REQUEST_LIMIT: &str =
-    "    # Lets the controller manager take a lost node's Pods out of many Services at once.
-    controllerManager:
-      extraArgs: {kube-api-qps: \"200\", kube-api-burst: \"300\"}
-";
-
-/// Further lines that 0.3.0 did not generate.
-pub(super) const STANDARD_PATHS: &str = "    # Use containerd's drop-ins in /etc/containerd/conf.d, and chained plug-ins in /etc/cni/net.d.
-    containerd: {standardPaths: true}
 ";
 
 /// The lines under `addons` that 0.4.0 did not generate.
 pub(super) const LOCAL_STORAGE: &str =
     "    # Volumes on the nodes' disks. They do not fail over, and are not in khactl's backups.
     localStorage: {}
-";
-
-/// The lines that 0.6.0 did not generate.
-pub(super) const KEEPALIVE: &str =
-    "    # Make the kubelets and kube-proxy leave a dead API server after 10 s, also behind another load balancer.
-    apiKeepalive: true
 ";
 
 /// The add-ons that only a spec with nodes has.
@@ -48,10 +25,10 @@ pub(super) fn addons(args: &NewSpecArgs) -> String {
     } else {
         LOCAL_STORAGE
     };
-    let policy = if args.network_policy {
-        "    networkPolicy: {}\n"
-    } else {
-        "    # NetworkPolicies have no effect without this.\n    # networkPolicy: {}\n"
+    let policy = match (args.network_policy, args.no_network_policy) {
+        (true, _) => "    networkPolicy: {}\n",
+        (_, true) => "    networkPolicy: {enabled: false}\n",
+        _ => "",
     };
     [METRICS_SERVER, storage, policy].concat()
 }
@@ -98,7 +75,7 @@ pub(super) fn render(kubernetes: &str, bundle: &str) -> String {
     controlPlane: schedulable
     # The pod network. With none, you install a network plug-in.
     network: builtin
-{PROTECTION}{KEEPALIVE}{STANDARD_PATHS}"
+"
     )
 }
 
@@ -139,6 +116,7 @@ mod tests {
                 node_bundle: node_bundle.map(Path::to_owned),
                 no_local_storage: false,
                 network_policy: false,
+                no_network_policy: false,
                 pod_cidr: None,
                 service_cidr: None,
             };
@@ -156,25 +134,18 @@ mod tests {
             (ControlPlaneNodes::Schedulable, PodNetwork::Builtin)
         );
 
-        assert_eq!(nodes.protect_hosts, Some(true));
-        assert!(spec.has_api_keepalive());
         assert!(spec.addons.metrics_server.is_some());
-        assert!(spec.addons.has_local_storage() && !spec.addons.has_network_policy());
+        assert!(spec.addons.has_local_storage());
 
         let rerun = |active: &ValidSpec| {
             let mut rerun = generated(None, None).unwrap();
             rerun.keep_defaults_of(&active.to_yaml());
             ClusterSpec::parse(&rerun.yaml).unwrap().to_yaml()
         };
-        let released = generated(None, None).unwrap().yaml.replace(PROTECTION, "");
+        let released = generated(None, None).unwrap().yaml;
         assert!(released.contains("{minVersion: v0.9.0}"));
         let released = released
             .replace("{minVersion: v0.9.0}", "{}")
-            .replace(STANDARD_PATHS, "");
-        assert!(released.contains(REQUEST_LIMIT));
-        let released = released
-            .replace(REQUEST_LIMIT, "")
-            .replace(KEEPALIVE, "")
             .replace(LOCAL_STORAGE, "");
         let released = ClusterSpec::parse(&released.replace(METRICS_SERVER, "")).unwrap();
         assert_eq!(rerun(&spec), spec.to_yaml());

@@ -76,7 +76,7 @@ pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
         flags.unset("experimental-initial-corrupt-check");
         flags.unset("experimental-corrupt-check-time");
     }
-    let checks_itself = cx.spec.control_plane.etcd.compare_every_s.is_none();
+    let checks_itself = cx.spec.control_plane.etcd.comparison_interval_s().is_none();
     if !checks_itself {
         flags.unset("experimental-corrupt-check-time");
     }

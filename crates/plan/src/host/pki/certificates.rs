@@ -75,7 +75,7 @@ pub(super) fn required(spec: &ValidSpec, paths: &Paths, serves_api: bool) -> Vec
             files("admin", "khad", "admin", None),
         ]);
     }
-    if serves_api && spec.security.controller_certificates {
+    if serves_api && spec.security.has_controller_certificates() {
         let serving =
             |name: ComponentName, leaf| files(leaf, name.as_str(), "serving", name.user());
         required.extend([

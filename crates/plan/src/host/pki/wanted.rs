@@ -165,14 +165,14 @@ impl Wanted {
                 .api_server
                 .extra_args
                 .get("audit-log-path");
-            if spec.security.audit {
+            if spec.security.audits() {
                 wanted.text(
                     audit::policy_path(paths),
                     ComponentName::KubeApiserver.user(),
                     audit::POLICY.to_owned(),
                 );
             }
-            if spec.security.audit || audit_log.is_some_and(|path| is_in_audit_directory(path)) {
+            if spec.security.audits() || audit_log.is_some_and(|path| is_in_audit_directory(path)) {
                 let owner = ComponentName::KubeApiserver.user();
                 wanted.directory(AUDIT_DIRECTORY.to_owned(), PRIVATE_DIRECTORY, owner);
             }

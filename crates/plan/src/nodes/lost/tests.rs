@@ -219,10 +219,7 @@ fn report_and_lower_levels_have_the_verdict_without_its_consequences() {
         world.run(30, without(4));
         assert!(world.facts.reach("n4").is_lost());
         assert_eq!((world.withdrawn().as_str(), world.resets()), ("", 0));
-        assert_eq!(advisory(&world.spec, &world.state), None);
     }
-    let world = World::healthy(1);
-    assert!(advisory(&world.spec, &world.state).is_some());
 }
 
 #[test]

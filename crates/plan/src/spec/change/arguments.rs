@@ -74,7 +74,7 @@ fn election(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
 }
 
 fn etcd(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
-    let flags = |etcd: &ComponentSpec| (etcd.profile, etcd.compare_every_s.is_some());
+    let flags = |etcd: &ComponentSpec| (etcd.profile, etcd.comparison_interval_s().is_some());
     name == ComponentName::Etcd
         && flags(&one.control_plane.etcd) != flags(&other.control_plane.etcd)
 }

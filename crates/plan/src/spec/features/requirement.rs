@@ -111,6 +111,9 @@ pub fn spec_requirement(yaml: &str) -> Option<Requirement> {
     if tree["spec"]["backup"]["targets"] == serde_json::json!({}) {
         return Some(Requirement::new(7, "spec.backup without targets"));
     }
+    if tree["spec"]["controlPlane"]["etcd"]["compareEvery"] == "never" {
+        return Some(Requirement::new(7, "compareEvery: never"));
+    }
     for (released, level) in [(6, 7), (5, 6), (4, 5), (3, 4), (2, 3), (1, 2)] {
         if let Some(feature) = newer_field(released, "", &tree) {
             return Some(Requirement::new(level, feature));

@@ -82,7 +82,7 @@ fn default_value(spec: &ValidSpec, component: ComponentName, name: &str) -> Opti
         }
         SERVICE_RANGE => return Some(spec.network.service_cidr.to_string()),
         POD_RANGE => return Some(spec.network.pod_cidr.to_string()),
-        "profiling" => return Some(spec.security.profiling.to_string()),
+        "profiling" => return Some(spec.security.profiles().to_string()),
         "secure-port" if component == KubeApiserver => {
             return Some(spec.control_plane.api_server.port.to_string());
         }
@@ -274,7 +274,7 @@ fn obstacle(
             "the snapshot lacks the other etcd's objects, and that etcd does not trust khactl's new etcd CA"
         }
         "emulated-version" => "khactl sets it during upgrades",
-        "profiling" if !spec.security.profiling => OVERRIDDEN,
+        "profiling" if !spec.security.profiles() => OVERRIDDEN,
         "heartbeat-interval" | "election-timeout"
             if spec.control_plane.etcd.profile != EtcdProfile::Standard =>
         {

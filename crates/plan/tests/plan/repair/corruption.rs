@@ -4,7 +4,7 @@ use khactl_model::component::ComponentName::Etcd;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{EtcdStage, OperationState, Part, Role};
 use khactl_plan::cluster::agreement::{self, Comparison};
-use khactl_plan::cluster::periodic_comparison::{self, Timer};
+use khactl_plan::cluster::periodic_comparison::Timer;
 use khactl_plan::operation::{RepairRefusal, begin_repair};
 use khactl_plan::{blames_data, startup_hash};
 use std::collections::BTreeMap;
@@ -284,10 +284,10 @@ fn only_the_leader_compares_periodically_and_only_if_etcd_does_not() {
     let (state, mut spec) = (&cluster.state, ClusterSpec::clone(&cluster.spec));
     let mut timer = Timer::new(0);
     assert!(!timer.is_due(&spec, state, true, 5_000));
-    assert!(periodic_comparison::advisory(&spec, state).is_some());
+    spec.control_plane.etcd.compare_every_s = Some(0);
+    assert!(!timer.is_due(&spec, state, true, 5_000));
 
     spec.control_plane.etcd.compare_every_s = Some(10);
-    assert_eq!(periodic_comparison::advisory(&spec, state), None);
     let rounds = [
         (true, 9),
         (true, 10),
