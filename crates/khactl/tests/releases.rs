@@ -50,13 +50,13 @@ fn a_minor_version_is_resolved_and_its_images_are_listed() {
     let images = || khactl(dir, "bundle images -f spec");
     assert_eq!(
         images().unwrap(),
-        "registry.k8s.io/coredns/coredns:v1.14.7\nregistry.k8s.io/kube-proxy:v1.36.10\nregistry.k8s.io/metrics-server/metrics-server:v0.9.0\ndocker.io/rancher/local-path-provisioner:v0.0.37\ndocker.io/library/busybox:1.37.0\nregistry.k8s.io/e2e-test-images/busybox:1.36.1-1\nregistry.k8s.io/pause:3.10.2\n"
+        "registry.k8s.io/coredns/coredns:v1.14.7\nregistry.k8s.io/kube-proxy:v1.36.10\nregistry.k8s.io/metrics-server/metrics-server:v0.9.0\ndocker.io/cloudnativelabs/kube-router:v2.12.1\ndocker.io/rancher/local-path-provisioner:v0.0.37\ndocker.io/library/busybox:1.37.0\nregistry.k8s.io/e2e-test-images/busybox:1.36.1-1\nregistry.k8s.io/pause:3.10.2\n"
     );
-    let flags = format!("{init} --no-local-storage --network-policy");
+    let flags = format!("{init} --no-local-storage --no-network-policy");
     fs::write(dir.join("spec"), khactl(dir, &flags).unwrap()).unwrap();
     let listed = images().unwrap();
     assert!(
-        listed.contains("/kube-router:v2.11.1\n") && !listed.contains("local-path"),
+        !listed.contains("kube-router") && !listed.contains("local-path"),
         "{listed}"
     );
     write_manifest(&dir.join("store/nodes-v1.36.10"), "v1.35.0");

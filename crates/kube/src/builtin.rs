@@ -7,7 +7,7 @@ mod kube_proxy;
 mod kubeadm;
 mod local_storage;
 mod metrics_server;
-mod network_policy;
+pub mod network_policy;
 pub mod pod_range;
 pub mod stored;
 

@@ -51,6 +51,14 @@ impl Found {
         Self(found)
     }
 
+    /// The names of each bundle's images.
+    pub(crate) fn images(&self) -> Vec<Vec<&str>> {
+        let manifests = self.0.values().map(|(_, manifest)| manifest.images());
+        manifests
+            .map(|images| images.map(|image| image.version.as_str()).collect())
+            .collect()
+    }
+
     pub(crate) fn configs(&self, spec: &ClusterSpec) -> NodeConfigs {
         khactl_plan::nodes::pools::configs(spec, |directory| {
             let (digest, manifest) = self.0.get(directory)?;

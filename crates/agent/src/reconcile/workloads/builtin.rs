@@ -4,7 +4,7 @@ use khactl_errors::codes;
 use khactl_kube::builtin::registration::{self, Decision, Observed};
 use khactl_kube::builtin::{
     COREDNS, Inputs, KUBE_PROXY, KUBEADM, LOCAL_STORAGE, METRICS_API, METRICS_SERVER,
-    NETWORK_POLICY, render, stored,
+    NETWORK_POLICY, network_policy, render, stored,
 };
 use khactl_kube::manifest::unpack;
 use khactl_kube::{node, storage};
@@ -15,7 +15,7 @@ use khactl_plan::operation::lacking_images;
 use std::time::Duration;
 
 use super::{actor, changed, checks, revisions};
-use crate::bundle;
+use crate::bundle::nodes::Found;
 use crate::error::AgentError;
 use crate::pki::api_client::api;
 use crate::pki::issue;
@@ -172,8 +172,13 @@ async fn adjust(member: &Member, name: &str, spec: &ClusterSpec) -> (ClusterSpec
         .and_then(|bytes| unpack(bytes).ok())
         .unwrap_or_default();
     let (mut adjusted, mut advisory) = (spec.clone(), None);
-    if stored::changes_image(name, spec, &objects)
-        && let Some(cause) = awaited_images(member, spec).await
+    // The configuration in the leader's facts may still be that of the previous spec.
+    let found = Found::of(spec).await;
+    if name == NETWORK_POLICY {
+        network_policy::keep_release(&mut adjusted, &objects, &found.images());
+    }
+    if stored::changes_image(name, &adjusted, &objects)
+        && let Some(cause) = awaited_images(member, spec, found)
     {
         stored::keep_image(name, &mut adjusted, &objects);
         advisory = Some(Problem {
@@ -197,9 +202,7 @@ async fn adjust(member: &Member, name: &str, spec: &ClusterSpec) -> (ClusterSpec
 }
 
 /// Why the nodes may lack the images of the spec's node bundle.
-async fn awaited_images(member: &Member, spec: &ClusterSpec) -> Option<String> {
-    // The configuration in the leader's facts may still be that of the previous spec.
-    let mut found = bundle::nodes::Found::of(spec).await;
+fn awaited_images(member: &Member, spec: &ClusterSpec, mut found: Found) -> Option<String> {
     if !spec
         .nodes
         .as_ref()?
