@@ -1,5 +1,7 @@
 //! Checks whether this host can be a node, before its join and for as long as it is one. It changes nothing.
 
+mod policy;
+
 use khactl_errors::codes;
 use khactl_model::nodes::{Desired, NodeConfig, VXLAN_PORT};
 use khactl_model::status::Problem;
@@ -44,12 +46,7 @@ async fn requirements(config: &Config, desired: Option<&Desired>) -> Vec<Finding
     if pods {
         findings.extend(kubelet_needs(config, desired));
     }
-    let mut missing = Vec::new();
-    for module in settings::unloaded_modules(config, pods, builtin) {
-        if tool::run("modprobe", &["--dry-run", module]).await.is_err() {
-            missing.push(format!("{module} cannot be loaded"));
-        }
-    }
+    let missing = unloadable(settings::unloaded_modules(config, pods, builtin)).await;
     findings.push(finding(
         "modules",
         codes::NODE_HOST_MODULE,
@@ -60,7 +57,19 @@ async fn requirements(config: &Config, desired: Option<&Desired>) -> Vec<Finding
         let missing = khactl_overlay::missing_tools(&config.overlay());
         findings.extend(missing.into_iter().map(of_network));
     }
+    findings.extend(policy::findings(config, desired).await);
     findings
+}
+
+/// Describes each of these modules that the host does not have.
+async fn unloadable(modules: Vec<&'static str>) -> Vec<String> {
+    let mut missing = Vec::new();
+    for module in modules {
+        if tool::run("modprobe", &["--dry-run", module]).await.is_err() {
+            missing.push(format!("{module} cannot be loaded"));
+        }
+    }
+    missing
 }
 
 fn of_network(problem: Problem) -> Finding {

@@ -35,16 +35,21 @@ pub(crate) struct Undo {
 
 /// The modules that khanode needs and may load.
 pub(crate) fn unloaded_modules(config: &Config, pods: bool, builtin: bool) -> Vec<&'static str> {
-    let loadable = !config.nested && config.host("proc/modules").exists();
     [
         ("overlay", pods),
         ("br_netfilter", pods),
         ("vxlan", builtin),
     ]
     .into_iter()
-    .filter(|(name, needed)| loadable && *needed && !config.host("sys/module").join(name).exists())
+    .filter(|(name, needed)| *needed && is_unloaded(config, name))
     .map(|(name, _)| name)
     .collect()
+}
+
+/// Whether the host loads modules, and has not loaded this one.
+pub(crate) fn is_unloaded(config: &Config, module: &str) -> bool {
+    let loadable = !config.nested && config.host("proc/modules").exists();
+    loadable && !config.host("sys/module").join(module).exists()
 }
 
 /// What [`prepare_kernel`] would change. The built-in network keeps forwarding on by itself.

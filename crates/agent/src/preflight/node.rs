@@ -1,10 +1,14 @@
 //! Asks khanode whether a host that is no member yet could be a node too. That needs no bundle.
 
+use khactl_errors::codes;
+use khactl_kube::builtin::network_policy;
 use khactl_model::nodes::{Desired, NetworkConfig, NodeConfig};
 use khactl_model::spec::{ControlPlaneNodes, PodNetwork, ValidSpec};
 use khactl_proto::v1::{Finding, NodePreflightRequest, finding::Level};
+use std::net::IpAddr;
 use std::time::Duration;
 
+use crate::bundle::nodes::Found;
 use crate::nodes::{self, local};
 use crate::state::agent::Agent;
 use crate::time;
@@ -14,7 +18,8 @@ pub(super) const UNANSWERED: &str = "node";
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn findings(agent: &Agent, spec: &ValidSpec, witness: bool) -> Vec<Finding> {
-    let Some(request) = request(spec).filter(|_| !witness && agent.member().is_none()) else {
+    let request = request(spec, agent.config.advertise_address);
+    let Some(request) = request.filter(|_| !witness && agent.member().is_none()) else {
         return Vec::new();
     };
     let mut khanode = local::client(&agent.config);
@@ -24,6 +29,7 @@ pub(super) async fn findings(agent: &Agent, spec: &ValidSpec, witness: bool) -> 
             for found in &mut findings {
                 found.check.insert_str(0, "node ");
             }
+            findings.extend(policy_image(spec).await);
             findings
         }
         Err(status) => {
@@ -37,16 +43,36 @@ pub(super) async fn findings(agent: &Agent, spec: &ValidSpec, witness: bool) -> 
     }
 }
 
+/// Only a warning, because the nodes may reach a registry although their bundle has images.
+async fn policy_image(spec: &ValidSpec) -> Option<Finding> {
+    let found = Found::of(spec).await;
+    let is_left_out = |images: &Vec<&str>| network_policy::is_left_out(spec, images);
+    found.images().iter().any(is_left_out).then(|| {
+        let text = format!(
+            "the node bundle has images of add-ons, but not {}, which enforces NetworkPolicies",
+            network_policy::image(spec)
+        );
+        let advice = "unless the nodes can pull it, create the node bundle with every image of \
+            `khactl bundle images`; to do without NetworkPolicies, pass --no-network-policy to \
+            `khactl init`, or set spec.addons.networkPolicy.enabled to false";
+        Finding {
+            level: Level::Warning.into(),
+            ..super::blocking("node bundle", codes::POLICY_IMAGE_NOT_BUNDLED, text, advice)
+        }
+    })
+}
+
 /// Whether a member gets a kubelet or the built-in network from khanode.
 pub(crate) fn serves_members(spec: &ValidSpec) -> bool {
-    request(spec).is_some()
+    request(spec, None).is_some()
 }
 
 /// The settings that the checks depend on; `None` if a member gets neither a kubelet nor the built-in network.
-fn request(spec: &ValidSpec) -> Option<NodePreflightRequest> {
+fn request(spec: &ValidSpec, address: Option<IpAddr>) -> Option<NodePreflightRequest> {
     let section = spec.nodes.as_ref()?;
     let kubelet = spec.addons.kubelet.as_ref();
     let desired = Desired {
+        address,
         pod_cidrs: spec.effective_pod_cidr().ranges().collect(),
         config: (section.control_plane != ControlPlaneNodes::None).then(|| NodeConfig {
             kubelet: kubelet
@@ -56,6 +82,7 @@ fn request(spec: &ValidSpec) -> Option<NodePreflightRequest> {
         }),
         network: (section.network == PodNetwork::Builtin).then(|| NetworkConfig {
             vxlan_port: section.vxlan_port,
+            network_policy: spec.addons.has_network_policy(),
             ..NetworkConfig::default()
         }),
         ..Desired::default()

@@ -24,6 +24,16 @@ sections! {
         CHECK_POLICY_FAILED = "KHA4866",
             "A NetworkPolicy of `khactl check` does not block a connection, or does not allow it again.",
             "Read the log of [the add-on's Pod](operating/network-policy.md#if-a-policy-has-no-effect) on that node.";
+        POLICY_IMAGE_NOT_BUNDLED = "KHA4867",
+            "Warning: the node bundle has images of add-ons, but not the one that enforces \
+             NetworkPolicies. Nodes without a registry cannot start that add-on.",
+            "Create the bundle with [every image](getting-started/air-gapped.md#preparing-the-files) \
+             of `khactl bundle images`, or [decline the add-on](operating/network-policy.md#turning-it-off).";
+        POLICY_HOST_UNFIT = "KHA4868",
+            "A host cannot enforce NetworkPolicies: it lacks a kernel module, or an address of one \
+             of the cluster's IP families.",
+            "Give it [what the add-on needs](operating/network-policy.md#what-the-nodes-need), or \
+             decline the add-on.";
         KUBECTL_NEEDS_MEMBER = "KHA4870",
             "`khactl kubectl` was run on a host that is not a member, such as a node, or with `--endpoint`.",
             "Run it on a control-plane host, or use your own kubectl after `khactl kubeconfig --merge`.";

@@ -29,8 +29,10 @@ sections! {
              joined, undo that join, disable its kubelet and containerd, and join it with a token from `khactl token create --role node`. \
              If khactl runs the Node, reboot it, so that it registers again.";
         NODE_STATUS_POLICY_IGNORED = "KHA4508",
-            "Advisory: a NetworkPolicy exists, but the built-in network enforces none without its add-on.",
-            "Add [`networkPolicy: {}`](operating/network-policy.md) to `spec.addons`. Until then, do not rely on the policy for isolation.";
+            "A NetworkPolicy exists, but is not enforced everywhere: the spec lacks the add-on, a \
+             node with Pods does not run it, or it runs a release that lets denied traffic pass.",
+            "Follow [the steps for that cause](operating/network-policy.md#if-a-policy-has-no-effect). \
+             Until then, do not rely on the policy for isolation.";
         NODE_STATUS_MAINTENANCE = "KHA4509",
             "Advisory: hosts are in maintenance. Their problems raise no alerts.",
             "Run `khactl maintenance end HOST` when the work is done.";
