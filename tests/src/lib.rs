@@ -81,7 +81,7 @@ pub use machine::Machine;
 pub use minio::Minio;
 pub use mirror::Mirror;
 pub use network::HostNetwork;
-pub use node_agents::{node_bundle_for, node_lab};
+pub use node_agents::{NO_POLICIES, node_bundle_for, node_lab};
 pub use node_faults::{NodeFault, WebPod};
 pub use nodes::node_binaries;
 pub use outcome::{Outcome, Refusal};

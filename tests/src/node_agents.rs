@@ -11,6 +11,9 @@ use crate::cluster::Cluster;
 use crate::nodes::node_binaries_for;
 use crate::{LONG, binaries, until};
 
+/// The line of `spec.addons` that declines kube-router, of which the lab has no image.
+pub const NO_POLICIES: &str = "    networkPolicy: {enabled: false}\n";
+
 /// What `khactl node list -o json` prints.
 #[derive(Deserialize)]
 struct Listed {
@@ -47,12 +50,12 @@ impl Cluster {
         Self::boot_lab(name, bundle, node_lab(hosts, nodes, bundle))
     }
 
-    /// `spec.nodes` with these fields in flow style, and then `spec.addons`.
+    /// `spec.nodes` with these fields in flow style, and then `spec.addons` with [`NO_POLICIES`].
     #[track_caller]
     pub fn node_sections(&self, fields: &str) -> String {
         let bundle = self.lab().node_bundle_inside().expect("a lab with nodes");
         format!(
-            "  nodes: {{bundle: {}, {fields}}}\n{ADDONS}",
+            "  nodes: {{bundle: {}, {fields}}}\n{ADDONS}{NO_POLICIES}",
             bundle.display()
         )
     }

@@ -26,6 +26,7 @@ fn long_init_leads_to_a_pod_with_either_network() {
     );
     assert!(first_pod_address(&cluster).starts_with("10.244.0."));
     the_host_is_protected(&cluster);
+    the_policy_addon_is_deployed(&cluster);
     metrics_server::blocks_nothing_without_its_image(&cluster);
     metrics_server::is_registered_while_a_pod_is_available(&cluster);
     metrics_server::waits_until_the_operators_own_is_deleted(&cluster);
@@ -84,6 +85,13 @@ fn the_host_is_protected(cluster: &Cluster) {
     let cpu = |part: &str| status[part]["cpu"].as_str().unwrap();
     let cores: u32 = cpu("capacity").parse().unwrap();
     assert_eq!(cpu("allocatable"), format!("{}m", cores * 1000 - 500));
+}
+
+fn the_policy_addon_is_deployed(cluster: &Cluster) {
+    until("kube-router has a Pod", LONG, || {
+        let pods = "get pods -n kube-system -l k8s-app=khactl-network-policy";
+        kubectl(cluster, &format!("{pods} -o=jsonpath={{..image}}")).find("/kube-router:v2.12.1")
+    });
 }
 
 fn a_taken_name_is_refused(cluster: &Cluster) {

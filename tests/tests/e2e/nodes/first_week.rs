@@ -37,7 +37,7 @@ fn long_the_tutorial_leads_from_bare_hosts_to_an_upgraded_cluster() {
 fn install(cluster: &Cluster) {
     let [_copy, _package, init, token, join] = section("Install");
     let options = format!(
-        "--nodes --no-local-storage --bundle {} --node-bundle {}",
+        "--nodes --no-local-storage --no-network-policy --bundle {} --node-bundle {}",
         cluster.lab().bundle_inside().unwrap().display(),
         cluster.lab().node_bundle_inside().unwrap().display()
     );

@@ -221,6 +221,7 @@ fn variables(hosts: &Hosts) -> Value {
         "khactl_nodes_packages": [],
         "khactl_metrics_server": false,
         "khactl_local_storage": false,
+        "khactl_network_policy": false,
         "khactl_nodes_registries": {"registry.test": {"username": "ci", "password": PASSWORD}},
         "khactl_nodes_pools": {"batch": {"labels": {"tier": "batch"}}},
         "khactl_nodes_fencing": {"command": ["/bin/sh", "-c", format!("touch {FENCE_ASKED}; exit 1")], "startupGrace": "30s"},

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use khactl_model::state::SUPPORTED_LEVEL;
 use khactl_tests::{
-    Cluster, Fencing, LONG, MayFail, MixedCluster, NodeLoss, SPEC, StatefulWriter, Version, Writer,
-    until, with_service_ports,
+    Cluster, Fencing, LONG, MayFail, MixedCluster, NO_POLICIES, NodeLoss, SPEC, StatefulWriter,
+    Version, Writer, until, with_service_ports,
 };
 
 use super::{HOSTS, WRITES, lead, replace};
@@ -19,8 +19,8 @@ const SERVICE_OUTAGE: Duration = Duration::from_secs(5);
 fn a_cluster_of_0_3_with_nodes_is_upgraded_host_by_host_and_no_pod_restarts() {
     let mixed = MixedCluster::boot_with_nodes("e2eupnodes", HOSTS, 2, Version::V0_3);
     let cluster = &mixed.cluster;
-    cluster
-        .form_from(&(cluster.spec().yaml() + &cluster.node_sections("controlPlane: schedulable")));
+    let sections = cluster.node_sections("controlPlane: schedulable");
+    cluster.form_from(&(cluster.spec().yaml() + &sections.replace(NO_POLICIES, "")));
     cluster.join_nodes();
     cluster.deploy_client_pods();
     upgrade_without_restarts(&mixed, Version::V0_3, 0);
@@ -57,8 +57,12 @@ fn upgrade_with_applications(name: &str, released: Version) {
         Fencing::field(Duration::from_mins(1))
     );
     let spec = with_service_ports(&cluster.spec().yaml(), &[80]) + &cluster.node_sections(&fields);
-    // That field requires feature level 4.
-    cluster.form_from(&spec.replace("startupGrace: 1m, ", ""));
+    // These fields require feature level 4.
+    cluster.form_from(
+        &spec
+            .replace("startupGrace: 1m, ", "")
+            .replace(NO_POLICIES, ""),
+    );
     cluster.join_nodes();
     cluster.deploy_shop();
     let database = StatefulWriter::deploy(cluster).unwrap();
