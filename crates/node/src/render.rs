@@ -240,12 +240,12 @@ mod tests {
         let wanted: NodeConfig = serde_json::from_value(json!({"cluster_domain": "a.test", "kubelet": {
             "maxPods": 50, "clusterDomain": "", "rotateCertificates": true, "protectKernelDefaults": false,
             "authentication": {"x509": {"clientCAFile": "/other"}},
+            "imageGCHighThresholdPercent": 70,
         }})).unwrap();
         let mut config = Config::below(Path::new("/h"));
-        assert_eq!(
-            kubelet(&config, &PLATFORM, &wanted)["protectKernelDefaults"],
-            true
-        );
+        let nested = kubelet(&config, &PLATFORM, &wanted);
+        assert_eq!(nested["protectKernelDefaults"], true);
+        assert_eq!(nested["imageGCHighThresholdPercent"], 100);
         config.nested = false;
         let found = kubelet(&config, &PLATFORM, &wanted);
         assert_eq!(for_release(found.clone(), "v1.37.3"), found);

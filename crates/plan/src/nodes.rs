@@ -3,6 +3,7 @@
 pub mod copies;
 mod desired;
 pub mod fencing;
+mod image_pruning;
 #[cfg(test)]
 mod keepalive_tests;
 mod key_rollout;

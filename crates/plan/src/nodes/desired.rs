@@ -13,7 +13,7 @@ use khactl_model::spec::{AddressPrefix, ClusterSpec, Endpoint};
 use khactl_model::state::{ClusterState, Host, Key, Role};
 use serde::Serialize;
 
-use super::{KubeletKeys, has_builtin_network, members_run_kubelets, taints};
+use super::{KubeletKeys, has_builtin_network, image_pruning, members_run_kubelets, taints};
 use crate::digest::sha256_hex;
 
 /// A node's probes of an API server's host span at least this time. They are extended until they outlast the VIP's lease.
@@ -47,6 +47,9 @@ pub fn config(spec: &ClusterSpec, bundle_digest: &str, version: &str) -> NodeCon
             .map(|(name, value)| format!("--{name}={value}"))
             .collect(),
     };
+    if nodes.and_then(|nodes| nodes.prune_images) == Some(true) {
+        image_pruning::apply(&mut config);
+    }
     let mut canonical = serde_json::json!(config);
     canonical.sort_all_objects();
     config.id = id_of(&canonical);
