@@ -217,6 +217,7 @@ fn idle_report() -> NodeReport {
         can_reboot: khactl_host::reboot::is_possible(),
         applies_pulls: true,
         applies_vxlan_port: true,
+        blocks_external: true,
         has_trash: true,
         stateful_pods: Some(khactl_model::nodes::StatefulPods::default()),
         imported_id: Some(String::new()),

@@ -63,7 +63,9 @@ pub(crate) fn ensure(network: &Network, mac: Mac) -> io::Result<Devices> {
             // The bridge is never replaced, because Pods are attached to it.
             Some(link)
                 if source.is_none()
-                    || (link.source == source && link.mac == Some(mac) && !link.attached) =>
+                    || (link.source == source
+                        && link.mac == Some(mac)
+                        && link.master.is_none()) =>
             {
                 link.clone()
             }
@@ -164,7 +166,8 @@ fn ensure_own_routes(
 
 /// A failure is only logged, because the Pod may have ended meanwhile.
 fn attach_pods(netlink: &mut Netlink, links: &[Link], bridge: u32) {
-    let is_loose = |link: &&Link| link.name.starts_with("veth") && !(link.attached && link.up);
+    let is_loose =
+        |link: &&Link| link.name.starts_with("veth") && !(link.master.is_some() && link.up);
     let mut names = None;
     for link in links.iter().filter(is_loose) {
         let names =

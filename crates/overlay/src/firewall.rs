@@ -1,5 +1,6 @@
 //! The nftables table that masquerades Pods' outgoing traffic, admits VXLAN packets only from the cluster's hosts, and refuses
-//! connections to Services that kube-proxy has not translated.
+//! connections to Services that kube-proxy has not translated. It also holds the rules of
+//! [`crate::external`].
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,7 +11,9 @@ use khactl_netlink::channel::Channel;
 use khactl_netlink::message::{DUMP, Message, find_text};
 
 use crate::layout::{BRIDGE, VXLAN};
-use crate::{Network, tools};
+use crate::netlink::Netlink;
+use crate::undo::Undo;
+use crate::{Network, Options, external, tools};
 
 pub(crate) const TABLE: &str = "khactl-pods";
 
@@ -31,8 +34,17 @@ pub(crate) struct Firewall {
 
 impl Firewall {
     /// Replaces the table in one transaction, if it is outdated or was changed. Returns whether it was changed by something else.
-    pub(crate) async fn ensure(&mut self, network: &Network) -> io::Result<bool> {
-        let text = ruleset(network);
+    pub(crate) async fn ensure(
+        &mut self,
+        options: &Options,
+        network: &Network,
+    ) -> io::Result<bool> {
+        let mut text = ruleset(network);
+        if network.config.block_external {
+            let options = options.clone();
+            let host = tools::blocking(move || observe(&options)).await?;
+            text += &external::ruleset(network, &host);
+        }
         let wanted = text.clone() + &refusals(network);
         let changed = self.rules.is_empty() || tools::blocking(rules).await? != self.rules;
         if changed || wanted != self.text {
@@ -46,6 +58,15 @@ impl Firewall {
         }
         Ok(changed)
     }
+}
+
+fn observe(options: &Options) -> io::Result<external::Host> {
+    let mut netlink = Netlink::open()?;
+    Ok(external::Host {
+        links: netlink.links()?,
+        addresses: netlink.addresses()?,
+        turned_on: Undo::load(options)?.unwrap_or_default().turned_on().clone(),
+    })
 }
 
 /// The kernel's encoding of the table's rules, chains and flags, which is much cheaper to get than the output of `nft`. It identifies
@@ -70,7 +91,7 @@ fn rules() -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-fn keyword(address: IpAddr) -> &'static str {
+pub(crate) fn keyword(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "ip" } else { "ip6" }
 }
 
@@ -115,22 +136,23 @@ fn refusals(network: &Network) -> String {
     )
 }
 
-/// The forward chain keeps Pods from sending VXLAN packets, to which masquerading would give a peer's address.
-fn ruleset(network: &Network) -> String {
-    let (own, port) = (network.address, network.config.port());
-    let ip = keyword(own);
-    let hosts: BTreeSet<IpAddr> = network
-        .peers
-        .iter()
-        .map(|peer| peer.address)
-        .chain([own])
-        .collect();
+/// The addresses of the cluster's hosts in the IP family of this one, as the elements of a set.
+pub(crate) fn hosts(network: &Network) -> String {
+    let own = network.address;
+    let peers = network.peers.iter().map(|peer| peer.address);
+    let hosts: BTreeSet<IpAddr> = peers.chain([own]).collect();
     let hosts: Vec<String> = hosts
         .iter()
         .filter(|host| host.is_ipv4() == own.is_ipv4())
         .map(ToString::to_string)
         .collect();
-    let hosts = hosts.join(", ");
+    hosts.join(", ")
+}
+
+/// The forward chain keeps Pods from sending VXLAN packets, to which masquerading would give a peer's address.
+fn ruleset(network: &Network) -> String {
+    let (own, port) = (network.address, network.config.port());
+    let (ip, hosts) = (keyword(own), hosts(network));
     let masquerade: Vec<String> = network.pod_cidrs.iter().map(|pods| {
         let (ip, overlay) = (keyword(pods.address()), overlay_range(*pods));
         let multicast = if pods.address().is_ipv4() { "224.0.0.0/4" } else { "ff00::/8" };

@@ -6,6 +6,7 @@ mod cleanup;
 mod connections;
 mod devices;
 mod echo;
+mod external;
 mod firewall;
 mod forwarding;
 mod host_services;
@@ -21,6 +22,7 @@ mod preflight;
 mod reconcile;
 mod sysctls;
 mod tools;
+mod turned_on;
 mod undo;
 
 use std::net::IpAddr;

@@ -54,12 +54,14 @@ const VNI: u32 = 0x006b_6861;
 pub(crate) struct Link {
     pub(crate) index: u32,
     pub(crate) name: String,
+    /// As `ip link add` names it; empty for a network card.
+    pub(crate) kind: String,
     pub(crate) mac: Option<Mac>,
     pub(crate) mtu: u32,
     /// It is up, and uses ARP.
     pub(crate) up: bool,
-    /// It is a port of a bridge or a bond.
-    pub(crate) attached: bool,
+    /// The index of the bridge or the bond of which it is a port.
+    pub(crate) master: Option<u32>,
     pub(crate) loopback: bool,
     /// The outer source address and the port of a VXLAN device that has khactl's network identifier.
     pub(crate) source: Option<SocketAddr>,
@@ -96,8 +98,10 @@ impl Netlink {
 
     pub(crate) fn links(&mut self) -> io::Result<Vec<Link>> {
         list(&mut self.0, RTM_NEWLINK, &[0; 16], |header, attributes| {
-            let source = find(attributes, IFLA_LINKINFO)
-                .filter(|info| find_text(info, IFLA_INFO_KIND) == Some("vxlan"))
+            let info = find(attributes, IFLA_LINKINFO);
+            let kind = info.and_then(|info| find_text(info, IFLA_INFO_KIND));
+            let source = info
+                .filter(|_| kind == Some("vxlan"))
                 .and_then(|info| find(info, IFLA_INFO_DATA))
                 .filter(|data| find_u32(data, IFLA_VXLAN_ID) == Some(VNI))
                 .and_then(|data| {
@@ -110,10 +114,11 @@ impl Netlink {
             Some(Link {
                 index: word(header, 1)?,
                 name: find_text(attributes, IFLA_IFNAME)?.to_owned(),
+                kind: kind.unwrap_or_default().to_owned(),
                 mac: find_mac(attributes, IFLA_ADDRESS),
                 mtu: find_u32(attributes, IFLA_MTU)?,
                 up: flags & (IFF_UP | IFF_NOARP) == IFF_UP,
-                attached: find(attributes, IFLA_MASTER).is_some(),
+                master: find_u32(attributes, IFLA_MASTER),
                 loopback: flags & IFF_LOOPBACK != 0,
                 source,
             })

@@ -17,8 +17,8 @@ use crate::netlink::Mac;
 use crate::paths::Probes;
 use crate::policy_rules::PolicyRules;
 use crate::{
-    CHANGING, Health, Network, Options, devices, enable_forwarding, forwarding, host_services,
-    iptables, layout, problem, sysctls, tools,
+    CHANGING, Health, Network, Options, devices, forwarding, host_services, iptables, layout,
+    problem, sysctls, tools,
 };
 
 const INTERVAL_MS: u64 = 3_000;
@@ -170,7 +170,8 @@ impl Reconciler {
         }
     }
 
-    /// The order matters: the VXLAN port is filtered before it opens, and the CNI configuration makes the Node Ready.
+    /// The order matters: forwarding and the VXLAN port are filtered before they begin to work, and
+    /// the CNI configuration makes the Node Ready.
     async fn set_up(
         &mut self,
         options: &Options,
@@ -178,10 +179,11 @@ impl Reconciler {
         mac: Mac,
         problems: &mut Vec<Problem>,
     ) -> io::Result<Devices> {
-        enable_forwarding(options, &network.pod_cidrs)?;
+        let changes = sysctls::record_forwarding(options, &network.pod_cidrs)?;
         let unmanaged = host_services::set_unmanaged(options, true).await;
         problems.extend(host_problem("NetworkManager", unmanaged));
-        let reloaded = self.firewall.ensure(network).await?;
+        let reloaded = self.firewall.ensure(options, network).await?;
+        sysctls::set_all(&changes)?;
         let owned = network.clone();
         let devices = tools::blocking(move || devices::ensure(&owned, mac)).await?;
         sysctls::forward_on_own_devices()?;

@@ -1,5 +1,6 @@
 //! The sysctls that Pod traffic needs. All belong to the network namespace.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
@@ -11,7 +12,8 @@ use crate::tools::context;
 use crate::undo::Undo;
 
 const ROOT: &str = "/proc/sys/net";
-const IPV6_FORWARDING: &str = "ipv6/conf/all/forwarding";
+pub(crate) const IPV4_FORWARDING: &str = "ipv4/ip_forward";
+pub(crate) const IPV6_FORWARDING: &str = "ipv6/conf/all/forwarding";
 /// kube-proxy sets it. It is unsafe without kube-proxy's rules, so a reset restores it too.
 const ROUTE_LOCALNET: &str = "ipv4/conf/all/route_localnet";
 
@@ -36,10 +38,24 @@ pub(crate) fn set(name: &str, value: &str) -> io::Result<()> {
 /// Turns on forwarding and the filtering of bridged traffic for the Pods' IP families, and records the old values for
 /// [`crate::remove`].
 pub fn enable_forwarding(options: &Options, pod_cidrs: &[AddressPrefix]) -> io::Result<()> {
+    set_all(&record_forwarding(options, pod_cidrs)?)
+}
+
+pub(crate) fn set_all(changes: &[(String, &str)]) -> io::Result<()> {
+    changes
+        .iter()
+        .try_for_each(|(name, value)| set(name, value))
+}
+
+/// Records and returns the changes of [`enable_forwarding`], but does not make them.
+pub(crate) fn record_forwarding(
+    options: &Options,
+    pod_cidrs: &[AddressPrefix],
+) -> io::Result<Vec<(String, &'static str)>> {
     let mut wanted: Vec<(String, &str)> = Vec::new();
     for cidr in pod_cidrs {
         let names = if cidr.address().is_ipv4() {
-            ["ipv4/ip_forward", "bridge/bridge-nf-call-iptables"]
+            [IPV4_FORWARDING, "bridge/bridge-nf-call-iptables"]
         } else {
             wanted.extend(router_advertisements()?.into_iter().map(|name| (name, "2")));
             [IPV6_FORWARDING, "bridge/bridge-nf-call-ip6tables"]
@@ -47,7 +63,20 @@ pub fn enable_forwarding(options: &Options, pod_cidrs: &[AddressPrefix]) -> io::
         wanted.extend(names.map(|name| (name.to_owned(), "1")));
     }
     wanted.retain(|(name, value)| read(name).is_some_and(|present| present != *value));
+    let mut routers = BTreeSet::new();
+    if wanted.iter().any(|(name, _)| name == IPV4_FORWARDING) {
+        routers.extend(
+            khactl_sys::interfaces::list()?
+                .into_iter()
+                .map(|link| link.name),
+        );
+        routers.retain(|name| read(&forwarding_of(name)).as_deref() == Some("1"));
+    }
     Undo::update(options, |undo| {
+        let turned_on = undo.turned_on();
+        for (name, _) in &wanted {
+            turned_on.add(name, &routers);
+        }
         for name in wanted
             .iter()
             .map(|(name, _)| name.as_str())
@@ -58,7 +87,7 @@ pub fn enable_forwarding(options: &Options, pod_cidrs: &[AddressPrefix]) -> io::
             }
         }
     })?;
-    wanted.iter().try_for_each(|(name, value)| set(name, value))
+    Ok(wanted)
 }
 
 /// IPv4 forwarding can also be turned off for one device. Nothing is recorded, because a reset deletes these devices.
@@ -68,7 +97,7 @@ pub(crate) fn forward_on_own_devices() -> io::Result<()> {
         .try_for_each(|device| set(&forwarding_of(device), "1"))
 }
 
-fn forwarding_of(interface: &str) -> String {
+pub(crate) fn forwarding_of(interface: &str) -> String {
     format!("ipv4/conf/{interface}/forwarding")
 }
 
@@ -84,6 +113,7 @@ pub(crate) fn forward_on_uplink(options: &Options, interface: &str) -> io::Resul
     }
     let name = forwarding_of(interface);
     Undo::update(options, |undo| {
+        undo.turned_on().add(&name, &BTreeSet::new());
         undo.sysctls
             .entry(name.clone())
             .or_insert_with(|| "0".to_owned());

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::turned_on::TurnedOn;
 use crate::{Options, tools};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -17,9 +18,18 @@ pub(crate) struct Undo {
     pub(crate) firewalld: BTreeSet<(String, String)>,
     /// Whether the NetworkPolicy add-on may have rules on this host.
     pub(crate) policy_rules: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    turned_on: Option<TurnedOn>,
 }
 
 impl Undo {
+    /// Where khanode has turned forwarding on in this boot.
+    pub(crate) fn turned_on(&mut self) -> &mut TurnedOn {
+        let boot_id = khactl_sys::boot::id().unwrap_or_default();
+        let current = TurnedOn::of_boot(self.turned_on.take(), &self.sysctls, &boot_id);
+        self.turned_on.insert(current)
+    }
+
     pub(crate) fn path(options: &Options) -> PathBuf {
         options.data_dir.join("network-undo.json")
     }

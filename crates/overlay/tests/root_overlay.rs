@@ -1,6 +1,9 @@
 //! The built-in network between network namespaces. The tests attach Pods as the bridge plug-in does, and translate the `kubernetes`
 //! Service as kube-proxy does.
 
+#[path = "root_overlay/external.rs"]
+mod external;
+
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -171,7 +174,10 @@ struct Agent {
 
 impl Agent {
     fn start(host: &Namespace, network: Network) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        Self::resume(host, network, tempfile::tempdir().unwrap())
+    }
+
+    fn resume(host: &Namespace, network: Network, directory: tempfile::TempDir) -> Self {
         let (wanted, receiver) = watch::channel(Some(network));
         let (sender, health) = watch::channel(Health::default());
         let (events, _) = tokio::sync::mpsc::channel(1);

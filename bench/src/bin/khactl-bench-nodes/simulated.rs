@@ -184,6 +184,7 @@ impl Agent {
             config_id: id.clone(),
             fetched_id: id,
             kubelet_version: self.kubelet_version.clone(),
+            blocks_external: true,
             healthy: true,
             keys_revision: self.desired.trust.keys_revision,
             ..NodeReport::default()

@@ -192,6 +192,12 @@ pub struct NetworkConfig {
     /// Whether `spec.addons.networkPolicy` is enabled. Once it no longer is, the node deletes the add-on's rules.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub network_policy: bool,
+    /// `spec.nodes.blockExternal`
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub block_external: bool,
+    /// `spec.nodes.allowExternalFrom`
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allow_external_from: Vec<AddressPrefix>,
     /// The lost nodes to whose Pods the open connections are reset.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<Peer>,
@@ -251,6 +257,9 @@ pub struct NodeReport {
     /// khanode knows [`NetworkConfig::vxlan_port`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub applies_vxlan_port: bool,
+    /// khanode knows [`NetworkConfig::block_external`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_external: bool,
     /// khanode answers requests about its [trash](super::trash).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_trash: bool,

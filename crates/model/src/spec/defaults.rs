@@ -213,7 +213,8 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         effect: "Machines outside the cluster reach only what is published",
         cost: Cost::Disruptive(
             "cuts off machines that have a route to the Pod or Service range, unless \
-             spec.nodes.allowExternalFrom lists them",
+             spec.nodes.allowExternalFrom lists them, and hosts stop routing between their \
+             physical networks if only khanode has turned forwarding on",
         ),
         is_security: true,
         fits: has_builtin_network,

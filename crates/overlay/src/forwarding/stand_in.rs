@@ -27,7 +27,7 @@ impl StandIn {
     pub(super) fn is_current(&self, range: AddressPrefix, mtu: u32) -> io::Result<bool> {
         let port = Netlink::open()?.link(PROBE)?;
         Ok((self.range, self.mtu) == (range, mtu)
-            && port.is_some_and(|port| port.index == self.port && port.up && port.attached))
+            && port.is_some_and(|port| port.index == self.port && port.up && port.master.is_some()))
     }
 
     /// It takes the first address of the IPv4 range, which no Pod ever gets. Before Linux 5.14 that is a broadcast address, and the

@@ -121,6 +121,13 @@ impl Common {
                 mtu: spec.nodes.as_ref().and_then(|nodes| nodes.mtu),
                 vxlan_port: spec.nodes.as_ref().and_then(|nodes| nodes.vxlan_port),
                 network_policy: spec.addons.has_network_policy(),
+                block_external: spec.nodes.as_ref().and_then(|nodes| nodes.block_external)
+                    == Some(true),
+                allow_external_from: spec
+                    .nodes
+                    .iter()
+                    .flat_map(|nodes| nodes.allow_external_from.clone())
+                    .collect(),
             }),
             last_restore: state.nodes.last_restore,
             unsettled_restore: state.unsettled_restore_name(),

@@ -271,6 +271,18 @@ fn a_new_network_and_a_new_image_repository_are_noticed() {
 }
 
 #[test]
+fn the_filter_reaches_the_nodes_without_a_drain() {
+    let blocking = spec("blockExternal: true, allowExternalFrom: [192.0.2.0/24]", "");
+    assert!(!causes_rollout(&spec("", ""), &blocking));
+    let state = ClusterState::default();
+    let own = Assignment::new(&blocking, &state, "n1", [10, 77, 0, 21].into());
+    let desired = Common::new(&blocking, &state, None).desired(&own);
+    let network = desired.network.unwrap();
+    assert!(network.block_external);
+    assert_eq!(network.allow_external_from[0].to_string(), "192.0.2.0/24");
+}
+
+#[test]
 fn a_removed_member_keeps_the_node_of_another_kubelet() {
     let mut state = ClusterState::default();
     state.nodes.removed = ["cp2".into(), "n1".into()].into();

@@ -103,6 +103,7 @@ pub(super) fn carries_traffic(cluster: &Cluster) {
         let page = cluster.run("client", "curl", &["-sm3", "--noproxy", "*", &url]);
         page.stdout.find("n2")
     });
+    is_closed_to_other_machines(cluster);
     // VXLAN takes 50 of the lab's 1500 bytes.
     assert_eq!(
         kubectl(
@@ -112,6 +113,21 @@ pub(super) fn carries_traffic(cluster: &Cluster) {
         "1450"
     );
     cluster.step("Pod, Service, NodePort and DNS traffic crosses the nodes");
+}
+
+/// The client's host has routes through n1, to the Pods and to a ClusterIP.
+fn is_closed_to_other_machines(cluster: &Cluster) {
+    /// curl's exit code.
+    const TIMED_OUT: i32 = 28;
+    let pods = kubectl(cluster, "get pods -l=app=web -o=jsonpath={..podIP}");
+    let service = kubectl(cluster, "get service web -o=jsonpath={.spec.clusterIP}");
+    let node = cluster.host("n1").address();
+    for address in pods.split(' ').chain([service.as_str()]) {
+        cluster.sh("client", &format!("ip route add {address} via {node}"));
+        let page = cluster.run("client", "curl", &["-sm1", "--noproxy", "*", address]);
+        assert_eq!(page.code, Some(TIMED_OUT), "{page}");
+        cluster.sh("client", &format!("ip route del {address}"));
+    }
 }
 
 pub(super) fn carries_ipv6(cluster: &Cluster) {

@@ -190,6 +190,22 @@ fn an_agent_that_ignores_registries_or_the_proxy_is_reported() {
 }
 
 #[test]
+fn an_agent_that_does_not_block_other_machines_is_reported() {
+    assert!(World::new("blockExternal: false", 1).codes().is_empty());
+    let mut world = World::new("blockExternal: true", 1);
+    world
+        .facts
+        .reports
+        .get_mut("cp1")
+        .unwrap()
+        .0
+        .blocks_external = true;
+    assert_eq!(world.codes(), [codes::OVERLAY_FIELD_IGNORED]);
+    world.report().blocks_external = true;
+    assert!(world.codes().is_empty());
+}
+
+#[test]
 fn each_fault_of_a_node_has_its_state_and_problem() {
     check(|_| {}, "ready", &[]);
     check(
