@@ -1,5 +1,6 @@
 //! Issues and renews certificates.
 
+pub(crate) mod admins;
 pub(crate) mod api_client;
 pub(crate) mod clients;
 pub(crate) mod company;

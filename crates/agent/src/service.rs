@@ -12,6 +12,7 @@ mod calls;
 pub(crate) mod enrol;
 mod hosts;
 mod keys;
+mod kubeconfigs;
 mod maintenance;
 mod manifests;
 pub(crate) mod metrics;

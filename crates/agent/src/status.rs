@@ -8,6 +8,7 @@ pub(crate) mod logs;
 pub(crate) mod metrics;
 pub(crate) mod nodes;
 pub(crate) mod overview;
+mod people;
 pub(crate) mod redaction;
 pub(crate) mod support;
 pub(crate) mod workloads;

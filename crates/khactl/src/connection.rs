@@ -51,6 +51,8 @@ pub(crate) enum Agent {
     Network {
         endpoints: Arc<Endpoints>,
         config: Arc<ClientConfig>,
+        /// The identity file.
+        identity: Arc<Path>,
         /// The name of the context in use.
         context: Option<String>,
     },
@@ -84,6 +86,7 @@ impl Agent {
                 Ok(Self::Network {
                     endpoints: Arc::new(Endpoints::new(endpoints)),
                     config: identity::client_config(&identity)?,
+                    identity: identity.into(),
                     context,
                 })
             }
@@ -98,6 +101,14 @@ impl Agent {
         }
     }
 
+    /// The identity file with which the agent is reached.
+    pub(crate) fn identity(&self) -> Option<&Path> {
+        match self {
+            Self::Socket(_) => None,
+            Self::Network { identity, .. } => Some(identity),
+        }
+    }
+
     /// Returns the first host's answer to `call`, which must change nothing: several hosts may receive it.
     pub(crate) async fn read<T, F>(
         &self,
@@ -108,7 +119,10 @@ impl Agent {
         F: Future<Output = Result<T, Failure>>,
     {
         let Self::Network {
-            endpoints, config, ..
+            endpoints,
+            config,
+            identity,
+            ..
         } = self
         else {
             return bounded(context, Box::pin(call(self.clone()))).await;
@@ -117,6 +131,7 @@ impl Agent {
             let host = Self::Network {
                 endpoints: Arc::new(Endpoints::new(vec![endpoint])),
                 config: Arc::clone(config),
+                identity: Arc::clone(identity),
                 context: None,
             };
             bounded(context, Box::pin(call(host)))

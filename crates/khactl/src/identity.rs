@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use khactl_errors::{chain, codes};
+use khactl_pki::{CertFacts, CertKey};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -11,6 +12,22 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use crate::failure::Failure;
 
 const CONTEXT: &str = "read the identity file";
+
+/// The file's first certificate and its key; `None` if it is not a file that khad has issued.
+pub(crate) fn read(path: &Path) -> Option<(CertFacts, CertKey)> {
+    // A pipe has already been read to its end.
+    let text = crate::user_files::read(path).ok()?;
+    let block = |label: &str| {
+        let (begin, end) = (
+            format!("-----BEGIN {label}-----"),
+            format!("-----END {label}-----"),
+        );
+        text.get(text.find(&begin)?..text.find(&end)? + end.len())
+    };
+    let facts = CertFacts::from_pem(block("CERTIFICATE")?).ok()?;
+    let key = CertKey::from_pem(&facts.common_name, block("PRIVATE KEY")?).ok()?;
+    Some((facts, key))
+}
 
 /// A TLS configuration with the file's certificate and key. It trusts the file's last certificate, which is the CA.
 pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, Failure> {

@@ -327,6 +327,7 @@ impl Admin for Fake {
             expires_at_ms: 0,
             bundle: ".".into(),
             yaml: "apiVersion: v1\nkind: Config\n".into(),
+            ..KubeconfigResponse::default()
         }))
     }
 

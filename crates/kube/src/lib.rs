@@ -6,6 +6,7 @@
 //! spec  ──builtin─────────▶ objects ──┘
 //! ```
 
+pub mod admins;
 pub mod admission;
 mod api;
 pub mod builtin;

@@ -158,8 +158,10 @@ pub enum Command {
     Keys(KeyCommand),
     /// Grants a key remote access.
     AddUser(crate::state::User),
-    /// Revokes a user's access.
+    /// Revokes a person's identity and administrator rights.
     RevokeUser { name: String },
+    /// A change of the administrators, or of the issued credentials.
+    People(crate::state::PeopleCommand),
     /// A change of the nodes, or of the hosts that are drained.
     Nodes(crate::state::NodeCommand),
     /// Applies all of these commands in order, or none if one of them is refused. Returns the last

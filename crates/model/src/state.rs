@@ -18,6 +18,7 @@ mod membership;
 mod nodes;
 mod notes;
 mod operation;
+mod people;
 mod reconfigure;
 mod recovery;
 mod refused;
@@ -57,6 +58,8 @@ pub use nodes::{NODES_MAX, NodeCommand, NodeRecord, NodeTurn, Nodes, RecordComma
 pub use nodes::{POWER_LEVEL, Placement, PoolCommand, Pools, Power, PowerCommand};
 pub use notes::{NOTE_SECRET, Note};
 pub use operation::{ABORTED, Operation, OperationState, Step};
+pub use people::{ADMIN_PREFIX, Admins, Grant, Issuance, IssuedKubeconfig};
+pub use people::{PEOPLE_LEVEL, People, PeopleCommand, StillValid};
 pub use refused::Refused;
 pub use removal::{IRREVOCABLE, REMOVED_MAX, RemovedHost};
 pub use repair::{CAUSE, COMPACT, DEFRAGMENT, EVICT, OUTVOTED, PART, Part, SET_ASIDE};
@@ -103,6 +106,9 @@ pub struct ClusterState {
     /// The users with remote access, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub users: BTreeMap<String, User>,
+    /// Kubernetes' administrators, and the credentials that were issued.
+    #[serde(default, skip_serializing_if = "People::is_empty")]
+    pub people: People,
     /// The nodes, and the hosts that are drained.
     #[serde(default, skip_serializing_if = "Nodes::is_empty")]
     pub nodes: Nodes,

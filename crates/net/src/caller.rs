@@ -18,6 +18,8 @@ pub struct Caller {
     pub key_pin: Option<String>,
     /// See [`khactl_pki::CertFacts::restored_at_ms`].
     pub restored_at_ms: i64,
+    /// See [`khactl_pki::CertFacts::lifetime`]; `None` without a certificate.
+    pub lifetime: Option<std::time::Duration>,
     /// The remote address; `None` on the Unix socket.
     pub address: Option<SocketAddr>,
     /// See [`khactl_proto::TIMED_CLIENT`].
@@ -88,6 +90,7 @@ mod tests {
         let mut request = Request::new(());
         request.extensions_mut().insert(Caller {
             restored_at_ms: 0,
+            lifetime: None,
             identity: Identity::Admin { name: "ann".into() },
             local: false,
             key_pin: None,

@@ -285,6 +285,7 @@ async fn authenticate(
         .and_then(<[_]>::first);
     let facts = cert.and_then(|cert| CertFacts::from_der(cert).ok());
     let caller = Caller {
+        lifetime: facts.as_ref().map(CertFacts::lifetime),
         restored_at_ms: facts.map_or(0, |facts| facts.restored_at_ms()),
         identity,
         local: false,

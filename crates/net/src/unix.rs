@@ -189,6 +189,7 @@ async fn accept(listener: UnixListener, ready: mpsc::Sender<Connection<UnixStrea
         };
         let caller = Caller {
             restored_at_ms: 0,
+            lifetime: None,
             identity,
             local: true,
             key_pin: None,

@@ -23,7 +23,7 @@ pub const CA_LIFETIME: Duration = Duration::from_hours(50 * 365 * 24);
 /// The lifetime of a certificate: 1 year, capped at its CA's expiry.
 pub const CERT_LIFETIME: Duration = Duration::from_hours(365 * 24);
 /// How far `notBefore` lies in the past, for hosts whose clocks are behind the signer's.
-const BACKDATE: Duration = Duration::from_mins(5);
+pub(crate) const BACKDATE: Duration = Duration::from_mins(5);
 /// How far a CA's `notBefore` lies in the past. A cluster that is bootstrapped with a fast clock, typically due to a wrong time zone,
 /// then keeps working after the clock is corrected.
 const CA_BACKDATE: Duration = Duration::from_hours(48);

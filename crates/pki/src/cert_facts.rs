@@ -66,6 +66,12 @@ pub struct CertFacts {
 }
 
 impl CertFacts {
+    /// The lifetime for which a khactl CA signed it, without the allowance for slow clocks.
+    pub fn lifetime(&self) -> std::time::Duration {
+        let seconds = u64::try_from(self.not_after_s - self.not_before_s).unwrap_or_default();
+        std::time::Duration::from_secs(seconds).saturating_sub(crate::ca::BACKDATE)
+    }
+
     /// Reads the first certificate of a PEM text.
     pub fn from_pem(pem: &str) -> Result<Self, PkiError> {
         Self::from_der(&der_of(pem)?)

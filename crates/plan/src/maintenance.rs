@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod copies;
 pub mod keys;
+pub mod people;
 pub mod responders;
 pub mod room;
 pub mod upgrade;

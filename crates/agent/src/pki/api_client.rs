@@ -3,11 +3,11 @@
 
 use khactl_errors::codes;
 use khactl_kube::Api;
-use khactl_pki::CERT_LIFETIME;
+use khactl_pki::{CERT_LIFETIME, CaName};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::error::AgentError;
-use crate::pki::clients::Client;
+use crate::pki::clients::{self, Client};
 use crate::pki::issue::spec_of;
 use crate::pki::kubeconfig::{self, MASTERS};
 use crate::state::cluster::Cluster;
@@ -60,8 +60,9 @@ pub(crate) async fn api_with_timeout(
         group: Some(MASTERS),
         life: CERT_LIFETIME,
     };
-    let issued = kubeconfig::issue(cluster, &format!("https://{address}"), &client);
-    let (yaml, _) = issued.map_err(|error| error.with_context(CONTEXT))?;
+    let issued = clients::issue(cluster, CaName::Kubernetes, &client, CONTEXT)?;
+    let yaml = kubeconfig::render(cluster, &format!("https://{address}"), client.user, &issued);
+    let yaml = yaml.map_err(|error| error.with_context(CONTEXT))?;
     let api = Api::with_connect_timeout(&yaml, timeout).await;
     api.map_err(|error| AgentError::new(codes::PKI_ERROR, CONTEXT, error, "report this as a bug"))
 }

@@ -1,4 +1,4 @@
-//! Client certificates with a new key, which khad keeps in memory or hands to a user.
+//! Client certificates which khad keeps in memory or hands to a user.
 
 use khactl_pki::{CaName, CertFacts, CertKey, CertProfile, CheckedRequest, PkiError};
 use std::time::Duration;
@@ -30,6 +30,8 @@ impl Issued {
     }
 }
 
+/// A certificate for a new key.
+///
 /// # Errors
 /// The cluster state lacks that CA.
 pub(crate) fn issue(
@@ -38,6 +40,29 @@ pub(crate) fn issue(
     client: &Client<'_>,
     context: &str,
 ) -> Result<Issued, AgentError> {
+    let to_error = |error: PkiError| pki_error(context, &error);
+    let key = CertKey::generate(client.user).map_err(to_error)?;
+    let request =
+        CheckedRequest::from_pem(&key.request(client.user).map_err(to_error)?).map_err(to_error)?;
+    let (certificate, facts) = sign(cluster, issuer, client, &request, context)?;
+    Ok(Issued {
+        certificate,
+        key: key.pem(),
+        facts,
+    })
+}
+
+/// A certificate in PEM for the key of a request.
+///
+/// # Errors
+/// The cluster state lacks that CA.
+pub(crate) fn sign(
+    cluster: &Cluster,
+    issuer: CaName,
+    client: &Client<'_>,
+    request: &CheckedRequest,
+    context: &str,
+) -> Result<(String, CertFacts), AgentError> {
     let to_error = |error: PkiError| pki_error(context, &error);
     let ca = load_ca(&cluster.state(), &cluster.sealing(), issuer)?;
     let profile = CertProfile {
@@ -48,15 +73,9 @@ pub(crate) fn issue(
         server: false,
         client: true,
     };
-    let key = CertKey::generate(client.user).map_err(to_error)?;
-    let request =
-        CheckedRequest::from_pem(&key.request(client.user).map_err(to_error)?).map_err(to_error)?;
     let certificate = ca
-        .sign_for(client.life, &request, &profile, agreed_s(), serial()?)
+        .sign_for(client.life, request, &profile, agreed_s(), serial()?)
         .map_err(to_error)?;
-    Ok(Issued {
-        facts: CertFacts::from_pem(&certificate).map_err(to_error)?,
-        key: key.pem(),
-        certificate,
-    })
+    let facts = CertFacts::from_pem(&certificate).map_err(to_error)?;
+    Ok((certificate, facts))
 }

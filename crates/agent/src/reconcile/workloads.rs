@@ -1,5 +1,6 @@
 //! The loops that work through the Kubernetes API. All but three run only on the leader, and none runs in external mode.
 
+mod admins;
 pub(crate) mod builtin;
 mod checks;
 pub(crate) mod drains;
@@ -49,6 +50,7 @@ async fn follow_leadership(member: &Member) {
         };
         tokio::select! {
             () = deposed => {}
+            () = Box::pin(admins::run(member)) => {}
             () = sets::run(member) => {}
             () = drains::run(member) => {}
             () = Box::pin(evicted::run(member)) => {}

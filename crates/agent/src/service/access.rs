@@ -39,7 +39,8 @@ fn required(call: &str) -> Option<Level> {
         | "Backups/List"
         | "Monitoring/Automation"
         | "Monitoring/Events"
-        | "Users/OidcKubeconfig" => Level::Role(Reader),
+        | "Users/OidcKubeconfig"
+        | "Users/Renew" => Level::Role(Reader),
         "Admin/Logs"
         | "Admin/Restart"
         | "Admin/TransferVip"
@@ -95,6 +96,7 @@ fn required(call: &str) -> Option<Level> {
         | "Upgrades/Finalize"
         | "Users/Add"
         | "Users/List"
+        | "Users/ListKubeconfigs"
         | "Users/Revoke" => Level::Role(Admin),
         "Admin/Init"
         | "Keys/InitWithCa"
@@ -185,6 +187,14 @@ pub(super) fn redactor(agent: &Agent, caller: &Caller) -> Option<Arc<Redactor>> 
 pub(super) fn actor(agent: &Agent, caller: &Caller) -> String {
     let name = caller.identity.user().map_or("anonymous", |(name, _)| name);
     format!("{name}@{}", agent.config.host_name)
+}
+
+/// The name by which the caller's kubeconfigs are revoked. Root is one person on each host.
+pub(super) fn person(agent: &Agent, caller: &Caller) -> String {
+    match caller.identity.user() {
+        Some((name, _)) if !caller.local => name.to_owned(),
+        _ => actor(agent, caller),
+    }
 }
 
 /// Authorizes a call, and records an allowed one above the reader level; `refusals` records the others. A partitioned host may have

@@ -377,13 +377,9 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::KubeconfigRequest>,
     ) -> Result<Response<v1::KubeconfigResponse>, Status> {
-        let actor = self.actor(&request);
-        let member = self.member(kubeconfig::CONTEXT)?;
-        Ok(Response::new(kubeconfig::for_user(
-            &member.cluster,
-            &actor,
-            request.get_ref(),
-        )?))
+        let (caller, member) = (net::caller(&request), self.member(kubeconfig::CONTEXT)?);
+        let issued = super::kubeconfigs::issue(&self.agent, &member, &caller, request.get_ref());
+        Ok(Response::new(Box::pin(issued).await?))
     }
 
     type LogsStream = logs::LogStream;

@@ -188,6 +188,7 @@ impl Cluster {
                 | Command::PauseOperation { .. }
                 | Command::SetSecret(_)
                 | Command::AddUser(_)
+                | Command::People(_)
                 | Command::RecordBackup(_)
                 | Command::RecordDrill(_)
         );

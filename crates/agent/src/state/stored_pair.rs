@@ -41,11 +41,6 @@ impl StoredPair {
             CertKey::from_pem(&facts.common_name, &self.key).is_ok_and(|key| key.pin() == facts.pin)
         })
     }
-
-    /// Whether the pair matches, and that CA has signed the certificate.
-    pub(crate) fn is_issued_by(&self, ca_pem: &str) -> bool {
-        self.matches() && khactl_pki::is_signed_by(&self.certificate, ca_pem)
-    }
 }
 
 #[cfg(test)]
@@ -103,12 +98,10 @@ mod tests {
     }
 
     #[test]
-    fn another_ca_and_another_key_are_detected() {
-        let (own, other) = (ca(), ca());
-        let mut pair = issued(&own);
-        assert!(pair.is_issued_by(own.certificate_pem()));
-        assert!(!pair.is_issued_by(other.certificate_pem()));
-        pair.key = issued(&own).key;
-        assert!(!pair.is_issued_by(own.certificate_pem()));
+    fn another_key_is_detected() {
+        let mut pair = issued(&ca());
+        assert!(pair.matches());
+        pair.key = issued(&ca()).key;
+        assert!(!pair.matches());
     }
 }

@@ -98,6 +98,8 @@ pub(crate) fn with_coverage(member: &Member) -> (ClusterStatus, Coverage) {
         .flat_map(|(report, _)| report.advisories.clone());
     status.advisories.extend(advisories);
     status.advisories.extend(member.pause_advisory());
+    let expiring = super::people::advisories(&state, time::wall_ms());
+    status.advisories.extend(expiring);
     if state.runs_etcd() {
         let host = member
             .cluster

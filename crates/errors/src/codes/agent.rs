@@ -120,9 +120,6 @@ sections! {
         CERTIFICATE_KIND_UNKNOWN = "KHA3046",
             "A host requested a certificate type that the leader does not know.",
             "Run the same version of khad on all hosts.";
-        ADMIN_CERTIFICATE_UNREADABLE = "KHA3047",
-            "The admin certificate cannot be read on this host.",
-            "Use a control-plane host. Witnesses have no admin certificate.";
         STATE_INCOMPLETE = "KHA3048",
             "This host's copy of the cluster state has no CA, spec or VIP yet.",
             "Wait until the host catches up, then retry.";

@@ -216,13 +216,24 @@ sections! {
              `operator` or `admin`; and a `--ttl` from 1s to 365d.";
         USER_EXISTS = "KHA2801",
             "A user of that name exists and has not expired.",
-            "Choose another name, or revoke the user first.";
+            "Choose another name, or revoke the user first. To extend the identity, run \
+             `khactl user renew` with it.";
         TOO_MANY_USERS = "KHA2802",
-            "The cluster already has 200 valid users.",
+            "The cluster already has 200 valid users, or 500 people with an administrator's \
+             kubeconfig.",
             "Revoke those that are no longer needed.";
         USER_NOT_FOUND = "KHA2803",
             "There is no user of that name.",
-            "See `khactl user list`.";
+            "See `khactl user list` and `khactl kubeconfig --list`. To end the access of a \
+             kubeconfig from `--user`, delete its role bindings.";
+        CREDENTIAL_EXPIRING = "KHA2804",
+            "A kubeconfig or an identity that was issued for a week or longer expires soon.",
+            "[Issue another kubeconfig](operating/security.md#kubeconfigs), or run \
+             `khactl user renew` with the identity.";
+        IDENTITY_NOT_RENEWED = "KHA2805",
+            "`khactl user renew` was run without an identity, or cannot replace its file.",
+            "Use a context or `--identity`, with a file in a directory that you can write to. \
+             The present file stays valid until it expires.";
         EVENT_KINDS_MIXED = "KHA2810",
             "`khactl events` was asked for the audit trail and for a kind that is not part of it.",
             "List `call`, `denied` and `write` separately from the other kinds.";

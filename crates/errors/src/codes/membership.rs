@@ -85,8 +85,8 @@ sections! {
         WORKER_TOKEN_FAILED = "KHA2045",
             "The Kubernetes API did not create or delete a worker token.",
             "See `khactl status`, then retry.";
-        KUBECONFIG_ADMIN_ONLY = "KHA2050",
-            "The host keeps a certificate only for `kubernetes-admin`.",
+        KUBECONFIG_NEEDS_LIFETIME = "KHA2050",
+            "`khactl kubeconfig --user` was given neither a lifetime nor a group.",
             "Add `--ttl` or `--group` to [issue one](operating/security.md#kubeconfigs) for another user.";
         KUBECONFIG_EXTERNAL_MODE = "KHA2051",
             "khactl cannot issue a kubeconfig in `mode: external`, because it does not have the API servers' CA.",
@@ -94,7 +94,7 @@ sections! {
         KUBECONFIG_REQUEST_INVALID = "KHA2052",
             "The kubeconfig's user, group or lifetime is invalid, or khad is too old to issue such a certificate.",
             "Use names of at most 253 bytes without control characters or surrounding spaces, and a `--ttl` from 1s to 8760h. \
-             Upgrade an older khad.";
+             Names must not begin with `khactl:admin:`. Upgrade an older khad.";
         KUBECONFIG_WITHOUT_ISSUER = "KHA2053",
             "`khactl kubeconfig --oidc` found no issuer in the spec.",
             "Add [`spec.authentication.oidc`](operating/oidc.md).";

@@ -141,13 +141,16 @@ pub struct KubeconfigArgs {
     /// Print a kubeconfig that logs in with kubelogin, and holds no secret
     #[arg(long, conflicts_with_all = ["user", "group", "ttl"])]
     pub oidc: bool,
-    /// The user name; a non-default user requires --group or --ttl [default: kubernetes-admin]
+    /// List the issued kubeconfigs that are still valid
+    #[arg(long, conflicts_with_all = ["merge", "oidc", "user", "group", "ttl"])]
+    pub list: bool,
+    /// Issue a certificate for this user name instead of your own; requires --group or --ttl
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// Issue a new certificate with this group; RBAC bindings decide its rights
+    /// Issue a certificate with this group; RBAC bindings decide its rights
     #[arg(long, value_name = "NAME")]
     pub group: Option<String>,
-    /// Issue a new certificate with this lifetime [default with --group or --merge: 12h]
+    /// The certificate's lifetime [default: 365d, or 12h with --group or --merge]
     #[arg(long, value_name = "TIME", value_parser = timespan::parse)]
     pub ttl: Option<Duration>,
 }

@@ -75,9 +75,11 @@ pub enum UserCommand {
     },
     /// List the users
     List,
-    /// Revoke a user's access
+    /// Extend your own identity by its original lifetime, and replace its file
+    Renew,
+    /// Revoke a person's identity and administrator kubeconfigs
     Revoke {
-        /// The user
+        /// The user, or root@HOST for the kubeconfigs that root obtained on that member
         name: String,
     },
 }

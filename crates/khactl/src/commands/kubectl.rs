@@ -50,6 +50,7 @@ pub(super) fn run(cli: &Cli, args: &KubectlArgs) -> Result<(), Failure> {
 async fn issue(agent: Agent) -> Result<KubeconfigResponse, Failure> {
     let request = KubeconfigRequest {
         ttl_ms: LIFETIME_MS,
+        masters: true,
         ..KubeconfigRequest::default()
     };
     let mut client = match agent.connect().await {

@@ -66,6 +66,9 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
     let output = Output { format: cli.output };
     let agent = || {
         let agent = Agent::of(cli)?;
+        if !matches!(cli.command, Command::User(crate::cli::UserCommand::Renew)) {
+            user::warn_of_expiry(&agent);
+        }
         if cli.command.changes_cluster() {
             block_on(async {
                 cluster_name::announce(&agent, output).await;

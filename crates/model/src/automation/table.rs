@@ -56,7 +56,7 @@ actions! {
     TaintNode "taint-node" Steer NoPermit Continues LostNodes, Limit::Own("fewer than half of the nodes"), Some(event::AUTOMATION),
         "Keeps new Pods off a node whose pod network is down.";
     CorrectDrift "correct-drift" Steer NoPermit Continues None, Limit::None, None,
-        "Restores khactl's own files, routes, sysctls, filter rules, admission policies and manifests.";
+        "Restores khactl's own files, routes, sysctls, filter rules, admission policies, role bindings and manifests.";
     DisarmAlarm "disarm-alarm" Steer Permit Continues None, Limit::Every(2), Some(event::AUTOMATION),
         "Disarms an etcd alarm whose cause is gone.";
     MoveVip "move-vip" Move Permit Stops None, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),

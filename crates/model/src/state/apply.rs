@@ -93,7 +93,10 @@ impl ClusterState {
             Command::Upgrade(command) => self.change_upgrade(entry, command),
             Command::Keys(command) => self.change_keys(entry, command),
             Command::Nodes(command) => self.change_nodes(command, entry.at_ms),
-            Command::AddUser(user) => self.add_user(user, entry.at_ms),
+            Command::AddUser(user) => self
+                .add_user(user, entry.at_ms)
+                .inspect(|_| self.note_issuance(&user.name, entry)),
+            Command::People(command) => self.change_people(command, entry.at_ms),
             Command::RevokeUser { name } => self.revoke_user(name),
             Command::Batch(commands) => self.execute_batch(entry, commands),
             Command::RecordStep {

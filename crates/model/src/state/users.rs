@@ -65,7 +65,8 @@ impl ClusterState {
             .is_some_and(|known| valid(known) && known != user)
         {
             let advice = format!(
-                "use another name, or run `khactl user revoke {}` first",
+                "use another name, run `khactl user renew` as that user, or run \
+                 `khactl user revoke {}` first",
                 user.name
             );
             return Err(Refused::new(
@@ -87,14 +88,16 @@ impl ClusterState {
     }
 
     pub(super) fn revoke_user(&mut self, name: &str) -> Result<u64, Refused> {
-        let unknown = || {
-            Refused::new(
-                codes::USER_NOT_FOUND,
-                format!("there is no user {name}"),
-                "see `khactl user list`",
-            )
-        };
-        self.users.remove(name).map(|_| 0).ok_or_else(unknown)
+        let was_admin = self.people.revoke(name);
+        if self.users.remove(name).is_some() || was_admin {
+            return Ok(0);
+        }
+        Err(Refused::new(
+            codes::USER_NOT_FOUND,
+            format!("there is no user {name}"),
+            "see `khactl user list` and `khactl kubeconfig --list`; to end the access of a \
+             kubeconfig from `--user`, delete its role bindings",
+        ))
     }
 }
 

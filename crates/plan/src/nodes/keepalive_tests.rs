@@ -1,4 +1,3 @@
-
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 
 use crate::nodes::{causes_rollout, config};

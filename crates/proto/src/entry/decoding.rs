@@ -199,6 +199,10 @@ fn command_from(wire: Option<Wire>) -> Result<Command, EntryError> {
         Wire::ChangeNodes(change) => {
             Command::Nodes(NodeCommand::from_json(&change.json).ok_or(EntryError::Unknown)?)
         }
+        Wire::ChangePeople(change) => {
+            let command = khactl_model::state::PeopleCommand::from_json(&change.json);
+            Command::People(command.ok_or(EntryError::Unknown)?)
+        }
         Wire::RevokeUser(user) => Command::RevokeUser { name: user.name },
         Wire::PauseOperation(p) => Command::PauseOperation {
             operation: p.operation,

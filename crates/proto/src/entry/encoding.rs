@@ -188,6 +188,9 @@ fn command_to(command: Command) -> Wire {
         Command::Nodes(command) => Wire::ChangeNodes(v1::ChangeNodes {
             json: command.to_json(),
         }),
+        Command::People(command) => Wire::ChangePeople(v1::ChangePeople {
+            json: command.to_json(),
+        }),
         Command::RevokeUser { name } => Wire::RevokeUser(v1::RevokeUser { name }),
         Command::PauseOperation { operation, paused } => {
             Wire::PauseOperation(v1::PauseOperation { operation, paused })

@@ -82,6 +82,11 @@ fn every_command_survives_the_log() {
             expires_at_ms: 5,
         }),
         Command::RevokeUser { name: "ann".into() },
+        Command::People(khactl_model::state::PeopleCommand::Renew {
+            name: "ann".into(),
+            key_pin: "ab".into(),
+            expires_at_ms: 6,
+        }),
         Command::Batch(vec![
             Command::AbortRemoval { operation: 7 },
             Command::RevokeUser { name: "ann".into() },

@@ -20,7 +20,7 @@ use tower::ServiceExt;
 use super::await_events;
 
 const READER: &str = "Admin/Status Admin/Backends Admin/ReadJournal Backups/List Monitoring/Automation Monitoring/Events Nodes/List \
-    Nodes/ListTrash Users/OidcKubeconfig";
+    Nodes/ListTrash Users/OidcKubeconfig Users/Renew";
 const OPERATOR: &str = "Admin/Logs Admin/Restart Admin/TransferVip Admin/TransferLeader Admin/MoveEtcdLeader Admin/ListTokens Admin/RevokeToken Backups/Create \
     Backups/Drill Calls/Leave Hosts/PlanReboot Hosts/Reboot Hosts/SetMaintenance Keys/Encryption Keys/Renew Maintenance/Repair Maintenance/Defragment Maintenance/Disarm Monitoring/SupportFiles \
     Monitoring/PauseAutomation Monitoring/ResumeAutomation";

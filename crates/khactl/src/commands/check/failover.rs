@@ -30,6 +30,10 @@ use crate::output::{Output, warn};
 use crate::{refusal, timespan};
 
 const CONTEXT: &str = "check failover";
+/// The lifetime of the agent's certificate, in addition to the duration of `--watch`.
+const LIFETIME: Duration = Duration::from_hours(1);
+/// The duration that the certificate allows for a `--watch` without `--duration`.
+const OPEN_WATCH: Duration = Duration::from_hours(24);
 
 /// The options of `khactl check` that measure failovers
 #[derive(Debug, Args)]
@@ -76,7 +80,9 @@ pub(super) async fn run(
     kubeconfig: Option<&Path>,
     output: Output,
 ) -> Result<ExitCode, Failure> {
-    let mut access = Box::pin(credentials(agent, kubeconfig)).await?;
+    let watched = args.duration.or(args.watch.then_some(OPEN_WATCH));
+    let life = LIFETIME.saturating_add(watched.unwrap_or_default());
+    let mut access = Box::pin(credentials(agent, kubeconfig, life)).await?;
     let route = if args.watch {
         None
     } else {
@@ -117,7 +123,11 @@ pub(super) async fn run(
     outcome.and(shown).map(|()| ExitCode::SUCCESS)
 }
 
-async fn credentials(agent: &Agent, file: Option<&Path>) -> Result<Access, Failure> {
+async fn credentials(
+    agent: &Agent,
+    file: Option<&Path>,
+    life: Duration,
+) -> Result<Access, Failure> {
     let unusable = |cause: String| {
         Failure::new(
             codes::FAILOVER_KUBECONFIG_UNUSABLE,
@@ -131,7 +141,12 @@ async fn credentials(agent: &Agent, file: Option<&Path>) -> Result<Access, Failu
             .map_err(|error| unusable(format!("{}: {}", path.display(), chain(&error))))?
     } else {
         let mut client = agent.connect().await?;
-        let answer = client.kubeconfig(KubeconfigRequest::default()).await;
+        let request = KubeconfigRequest {
+            ttl_ms: life.as_secs().saturating_mul(1_000),
+            masters: true,
+            ..KubeconfigRequest::default()
+        };
+        let answer = client.kubeconfig(request).await;
         let answer = answer.map_err(|status| {
             let mut refused = refusal::failure(agent, "create a kubeconfig", &status);
             refused

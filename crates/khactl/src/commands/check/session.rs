@@ -70,6 +70,7 @@ fn lifetime_s(timeout: Duration) -> u64 {
 async fn issue_kubeconfig(agent: Agent, seconds: u64) -> Result<String, Failure> {
     let request = KubeconfigRequest {
         ttl_ms: seconds * 1_000,
+        masters: true,
         ..KubeconfigRequest::default()
     };
     let answer = agent.connect().await?.kubeconfig(request).await;

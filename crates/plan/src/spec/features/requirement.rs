@@ -2,7 +2,7 @@
 
 use khactl_model::command::{Command, KeyCommand, OperationKind};
 use khactl_model::manifests::ManifestCommand;
-use khactl_model::state::{BATCH_LEVEL, Role, SUPPORTED_LEVEL};
+use khactl_model::state::{BATCH_LEVEL, PEOPLE_LEVEL, Role, SUPPORTED_LEVEL};
 use serde_json::Value;
 
 use super::released_fields::newer_field;
@@ -68,6 +68,10 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
         Command::Keys(KeyCommand::Replace { .. }) => level_2("replacing an expired CA"),
         Command::Keys(_) => level_1("rotating keys or renewing certificates"),
         Command::AddUser(_) | Command::RevokeUser { .. } => level_1("managing users"),
+        Command::People(_) => Some(Requirement::new(
+            PEOPLE_LEVEL,
+            "recording kubeconfigs and renewing identities",
+        )),
         Command::SetSecret(_) => level_1("storing credentials"),
         Command::RecordBackup(_) | Command::RecordDrill(_) => {
             level_1("recording a backup or a drill")
