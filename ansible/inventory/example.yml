@@ -19,13 +19,6 @@ khactl_hosts:
     khactl_vip_addresses:
       - 10.77.0.100/24
     khactl_kubernetes_version: v1.36.7
-    # The recommended security settings. encryptSecrets cannot be turned off again.
-    khactl_security:
-      encryptSecrets: true
-      audit: true
-      profiling: false
-      controllerCertificates: true
-      serviceAccountKey: rsa
     # The bundle on the machine that runs Ansible, as `khactl bundle create` made it, and the digest that it printed. It is
     # brought to one host; the others fetch it from there.
     khactl_bundle_source: /srv/khactl/v1.36.7.tar.gz

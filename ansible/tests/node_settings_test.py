@@ -129,6 +129,14 @@ class Filters(unittest.TestCase):
         active = {"spec": {"addons": {"networkPolicy": {"enabled": True}}}}
         self.assertEqual(with_kept_settings({"spec": {}}, kept_settings(active)), active)
 
+    def test_the_defaults_that_khactl_has_stored_do_not_change_the_file(self):
+        active = {
+            "controlPlane": {"recommendedFlags": True, "etcd": {"compareEvery": "4h"}},
+            "nodes": {"protectHosts": True, "apiKeepalive": True, "containerd": {"standardPaths": True}},
+            "addons": {"networkPolicy": {"enabled": True}},
+        }
+        self.assertEqual(kept_settings({"spec": active}), {})
+
     def test_a_current_kubernetes_keeps_the_minimum_version_of_coredns(self):
         addons = {"coredns": {"minVersion": "v1.14.7"}}
         for version, active, expected in [("v1.34.3", addons, addons), ("v1.33.4", addons, None), ("v1.34.3", {"coredns": {}}, None)]:

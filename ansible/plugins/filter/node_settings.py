@@ -46,6 +46,7 @@ KEPT_FLAGS = {
     "compareEvery": (["etcd"], "4h"),
 }
 METRICS_SERVER_SINCE = 34
+KEPT_BY_KHACTL = ("protectHosts", "apiKeepalive", "standardPaths", "compareEvery", "networkPolicy")
 KEPT_ADDONS = ("metricsServer", "localStorage", "networkPolicy")
 # On the members. The role owns everything in it.
 DIRECTORY = "/etc/khactl/pull-files"
@@ -175,6 +176,9 @@ def kept_settings(document: Settings | None, from_backup: bool = False) -> dict[
     kept.update({name: {"enabled": (addons[name] or {}).get("enabled", True)} for name in KEPT_ADDONS if name in addons})
     if (addons.get("metricsServer") or {}).get("minVersion"):
         kept["metricsServer"] = {"enabled": addons["metricsServer"].get("enabled", True), "minVersion": addons["metricsServer"]["minVersion"]}
+    # With this field, khactl is new enough to keep them itself.
+    if "recommendedFlags" in (spec.get("controlPlane") or {}):
+        kept.update(dict.fromkeys(KEPT_BY_KHACTL))
     return {name: value for name, value in kept.items() if value is not None and (name in KEPT_FLAGS or not from_backup)}
 
 

@@ -36,8 +36,8 @@ pub use backup::{
 };
 pub use bundle::{BundleCommand, BundleCreateArgs, BundleImportArgs};
 pub use cluster::{
-    ConfigCommand, KubeconfigArgs, LeaderCommand, LogsArgs, OperationCommand, RestartArgs,
-    StatusArgs, TransferArgs, VipCommand,
+    ConfigCommand, ConfigDefaultsArgs, KubeconfigArgs, LeaderCommand, LogsArgs, OperationCommand,
+    RestartArgs, StatusArgs, TransferArgs, VipCommand,
 };
 pub use context::ContextCommand;
 pub use host::{InitArgs, JoinArgs, LeaveArgs, PreflightArgs, RecoverArgs, RemoveArgs, ResetArgs};

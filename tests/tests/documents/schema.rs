@@ -249,7 +249,6 @@ fn schema_defaults_match_the_parser() {
     filled_in["spec"]["vip"]["mode"] = json!(spec.vip.mode);
     filled_in["spec"]["repair"] = json!(spec.repair);
     filled_in["spec"]["failover"] = json!(spec.failover);
-    filled_in["spec"]["security"] = json!(spec.security);
     filled_in["spec"]["metrics"] = json!(spec.metrics);
     filled_in["spec"]["alerts"] = json!(spec.alerts);
     filled_in["spec"]["balancer"]["replayHandshake"] = spec.balancer.replay_handshake.into();

@@ -12,6 +12,7 @@ mod cluster;
 mod company_ca;
 mod config;
 mod daily;
+mod defaults;
 mod etcd;
 mod external;
 mod failover;

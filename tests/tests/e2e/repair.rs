@@ -379,7 +379,9 @@ fn long_a_silently_corrupt_member_is_never_copied() {
     // etcd 3.5 compares hashes at startup only once it has a Raft snapshot.
     let etcd = "  controlPlane:\n    etcd: {extraArgs: {snapshot-count: '10'}}\n";
     let spec = cluster.spec().yaml().replace("  controlPlane:\n", etcd);
-    cluster.form_from(&format!("{spec}{NO_LIMIT}"));
+    cluster.form_from(&format!(
+        "{spec}    etcd: {{compareEvery: never}}\n{NO_LIMIT}"
+    ));
     cluster.put_canary();
     cluster.sh(
         "cp1",
@@ -417,9 +419,6 @@ fn long_a_silently_corrupt_member_is_never_copied() {
     assert_good();
 
     cluster.step("the periodic comparison replaces etcd's check, and finds the difference");
-    cluster.await_status("the advisory is shown", |status| {
-        status.advisories.iter().any(|it| it.code == "KHA3264")
-    });
     cluster.apply_with(&format!("    etcd: {{compareEvery: 5s}}\n{NO_LIMIT}"));
     until("no etcd checks by itself", khactl_tests::LONG, || {
         for host in cluster.names() {

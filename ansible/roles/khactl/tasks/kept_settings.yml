@@ -1,5 +1,5 @@
 ---
-# A new cluster gets the protectHosts, standardPaths and add-ons that its khactl generates. An existing one keeps what it has,
+# A new cluster gets the add-ons that its khactl generates. An existing one keeps what it has,
 # because a change drains its nodes or starts Pods.
 - name: Read the active spec, or the one for a new cluster
   khactl.cluster.sh:

@@ -79,6 +79,9 @@ sections! {
         ENCRYPTION_KEY_IN_USE = "KHA2335",
             "The change would remove an encryption provider or key that is still in use, or the keys in use cannot be determined.",
             "Follow the [procedure for removing a key](operating/encryption.md#removing-a-key-or-turning-encryption-off).";
+        DEFAULT_NOT_APPLIED = "KHA2339",
+            "`khactl config defaults` did not apply a default, because the spec cannot have it, or because it was rolled back.",
+            "See [the defaults](operating/defaults.md), and after a rollback `khactl status`.";
         FEATURE_LEVEL_TOO_LOW = "KHA2340",
             "A feature requires a higher [feature level](operating/upgrade-notes.md#feature-levels) than the cluster has.",
             "Upgrade the named hosts, then run `khactl upgrade features`.";

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
+use khactl_model::spec::SAFE_DEFAULTS;
 
 use super::ConfigInitArgs;
 use crate::timespan;
@@ -76,14 +78,14 @@ pub struct TransferArgs {
 /// `khactl config …`
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Print a commented spec with the recommended settings; needs no agent
+    /// Print a commented spec for a new cluster; needs no agent
     Init(ConfigInitArgs),
     /// Report the mistakes in a spec file; needs no agent and no root
     Validate {
         /// The spec file, or - for standard input
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
-        /// Print the effective spec, including defaults
+        /// Print the spec in its stored form, without the defaults that `khactl init` adds
         #[arg(long)]
         print: bool,
     },
@@ -119,6 +121,8 @@ pub enum ConfigCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// List the safe defaults that the cluster lacks, or apply them one at a time
+    Defaults(ConfigDefaultsArgs),
     /// List the stored revisions, newest first
     History,
     /// Apply an earlier revision as a new revision
@@ -130,6 +134,24 @@ pub enum ConfigCommand {
         #[arg(long)]
         yes: bool,
     },
+}
+
+/// `khactl config defaults`
+#[derive(Debug, Args)]
+pub struct ConfigDefaultsArgs {
+    /// The defaults to apply
+    #[arg(value_name = "NAME", hide_possible_values = true)]
+    #[arg(value_parser = PossibleValuesParser::new(SAFE_DEFAULTS.iter().map(|it| it.name)))]
+    pub names: Vec<String>,
+    /// Do not ask; without a name, apply all that need at most a rolling restart
+    #[arg(long)]
+    pub yes: bool,
+    /// Check the defaults and show what they would change, without applying them
+    #[arg(long)]
+    pub dry_run: bool,
+    /// How long to wait without progress
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = timespan::parse)]
+    pub timeout: Duration,
 }
 
 /// `khactl kubeconfig`

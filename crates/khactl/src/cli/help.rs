@@ -36,7 +36,7 @@ pub(super) const KHACTL: &str = "Examples:
 Run `khactl help COMMAND` for the options of a command.";
 
 pub(super) const INIT: &str = "Examples:
-  khactl init --vip 10.77.0.100 --nodes   # with the recommended settings
+  khactl init --vip 10.77.0.100 --nodes   # with the safe defaults
   khactl init -f cluster.yaml             # with your own spec";
 
 pub(super) const CONFIG: &str = "Examples:

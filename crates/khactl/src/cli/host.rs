@@ -42,7 +42,7 @@ pub struct InitArgs {
         conflicts_with_all = ["vip", "routed", "name", "kubernetes", "etcd", "bundle", "store", "nodes", "node_bundle", "no_local_storage", "network_policy", "no_network_policy", "pod_cidr", "service_cidr"]
     )]
     pub file: Option<PathBuf>,
-    /// Use the recommended spec with this VIP, and download the binaries; once per IP family
+    /// Generate a spec with this VIP, and download the binaries; once per IP family
     #[arg(
         long,
         value_name = "ADDRESS",

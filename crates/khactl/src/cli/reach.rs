@@ -76,6 +76,7 @@ impl Command {
             | Self::Certs(CertsCommand::List)
             | Self::Encryption(EncryptionCommand::Status)
             | Self::User(UserCommand::List) => false,
+            Self::Config(ConfigCommand::Defaults(args)) => args.yes || !args.names.is_empty(),
             Self::Check(args) => !args.failover.watch,
             _ => self.reach() != Reach::Nothing,
         }

@@ -1,6 +1,7 @@
 //! `khactl config`: a new spec, and the spec while the cluster runs.
 
 mod change;
+mod defaults;
 mod edit;
 mod loss;
 mod review;
@@ -56,6 +57,7 @@ pub(super) async fn run(
         ConfigCommand::Validate { file, print } => validate(file, *print, output),
         ConfigCommand::Show => show(agent, output).await,
         ConfigCommand::History => history(agent, output).await,
+        ConfigCommand::Defaults(args) => Box::pin(defaults::run(agent, args, output)).await,
         ConfigCommand::Diff { file } => {
             let request = of_file(file, Mode::Compare)?;
             change::preview(agent, request, Origin::of_file(file), output).await

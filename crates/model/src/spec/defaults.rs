@@ -308,6 +308,17 @@ impl SafeDefault {
         format!("{}.{}", self.section, self.name)
     }
 
+    /// The value that declines it, in YAML.
+    pub fn refusal(&self) -> &'static str {
+        match self.name {
+            "profiling" => "true",
+            "serviceAccountKey" => "ecdsa",
+            "compareEvery" => "never",
+            "networkPolicy" => "{enabled: false}",
+            _ => "false",
+        }
+    }
+
     /// Whether the spec can have the field.
     pub fn fits(&self, spec: &ClusterSpec) -> bool {
         (self.fits)(spec)

@@ -1,6 +1,7 @@
 //! One host with the default settings: a short pass through an upgrade, a rotation of every key and a restore.
 
 use khactl_tests::{BundleCopy, Cluster, SOON, SPEC, by_tier, until};
+use serde_json::json;
 
 use super::{
     a_new_secret_is_nowhere_on_disk, arguments, assert_all_encrypted, assert_canary, khactl,
@@ -18,6 +19,7 @@ fn a_hardened_host_is_upgraded_and_keeps_its_secrets_through_a_rotation_and_a_re
     let first_key = assert_all_encrypted(&cluster);
     a_damaged_encryption_configuration_is_rewritten(&cluster);
     the_settings_are_in_effect(&cluster);
+    only_an_explicit_value_turns_a_default_off(&cluster, &plain);
     a_short_lived_user_has_only_the_rights_of_a_binding(&cluster);
     cluster.write(
         "cp1",
@@ -116,14 +118,30 @@ fn the_settings_are_in_effect(cluster: &Cluster) {
             &format!("curl -fsS --noproxy '*' --cacert {ca} https://127.0.0.1:{port}/healthz"),
         );
     }
-    assert!(
-        cluster
-            .status("cp1")
-            .unwrap()
-            .advisories
-            .iter()
-            .all(|found| found.code != "KHA3305")
-    );
+    let status = cluster.status("cp1").unwrap();
+    let mut findings = status.problems.iter().chain(&status.advisories);
+    assert!(findings.all(|found| found.code != "KHA3305"));
+}
+
+fn only_an_explicit_value_turns_a_default_off(cluster: &Cluster, plain: &str) {
+    let apply = |spec: &str, option: &str| {
+        cluster.write("cp1", SPEC, spec);
+        khactl(cluster, "cp1", &format!("config apply -f {SPEC}{option}"))
+    };
+    let changes_nothing = || assert!(apply(plain, "").ok().contains("no change"));
+    let audits = || arguments(cluster, "cp1", "kube-apiserver").contains("--audit-log-path");
+    changes_nothing();
+    let declined = format!("{plain}  security: {{audit: false}}\n");
+    apply(&declined, "").refused_with("KHA0914");
+    apply(&declined, " --yes").ok();
+    until("the audit log is off", SOON, || (!audits()).then_some(()));
+    changes_nothing();
+    let defaults = |names: &[&str]| {
+        cluster.khactl_json("cp1", &[&["config", "defaults", "--yes"], names].concat())
+    };
+    assert_eq!(defaults(&[]), json!({"applied": [], "lacking": []}));
+    assert_eq!(defaults(&["audit"])["applied"], json!(["audit"]));
+    assert!(audits());
 }
 
 fn a_short_lived_user_has_only_the_rights_of_a_binding(cluster: &Cluster) {

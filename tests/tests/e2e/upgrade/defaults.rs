@@ -1,4 +1,5 @@
-//! A cluster of 0.7.0 can go back until feature level 7, which starts the built-in backup.
+//! A cluster of 0.7.0 can go back until feature level 7, which starts the built-in backup, and
+//! then takes the new defaults.
 
 use khactl_errors::codes;
 use khactl_model::state::SUPPORTED_LEVEL;
@@ -18,10 +19,11 @@ fn a_cluster_of_0_7_is_upgraded_host_by_host_and_gets_the_built_in_backup_with_l
     cluster.form(&cluster.spec());
     let writer = Writer::start(cluster);
     let availability = Availability::start(cluster);
-    let steps: [fn(&MixedCluster); 4] = [
+    let steps: [fn(&MixedCluster); 5] = [
         the_level_waits_for_the_last_host,
         a_downgraded_host_leads,
         the_level_starts_the_backup_and_restarts_nothing,
+        the_defaults_come_only_with_their_command,
         |mixed| the_released_version_refuses_the_raised_log(mixed, Version::V0_7),
     ];
     for step in steps {
@@ -91,6 +93,36 @@ fn the_level_starts_the_backup_and_restarts_nothing(mixed: &MixedCluster) {
     });
     cluster.await_ready(HOSTS);
     assert_eq!(pids(), before, "a component restarted");
+}
+
+fn the_defaults_come_only_with_their_command(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    cluster.step("the cluster takes the defaults, and encryption only by name");
+    let problem = cluster.await_problem(codes::DEFAULTS_LACKING);
+    assert!(problem.text.contains("podSecurity"), "{problem:?}");
+    let unchanged = apply(cluster, "cp1", "    scheduler: {extraArgs: {v: '1'}}\n").ok();
+    assert!(unchanged.contains("no change"), "{unchanged}");
+    let lacking_after = |options: &[&str]| {
+        let result = cluster.khactl_json("cp2", &[&["config", "defaults"], options].concat());
+        let lacking = result["lacking"].as_array().unwrap().iter();
+        lacking.map(|it| it["name"].clone()).collect::<Value>()
+    };
+    assert_eq!(lacking_after(&["--dry-run"]), lacking_after(&[]));
+    assert_eq!(lacking_after(&["--yes"]), json!(["encryptSecrets"]));
+    cluster
+        .khactl("cp2", &["config", "defaults", "encryptSecrets"])
+        .refused_with(codes::NOT_CONFIRMED);
+    assert_eq!(lacking_after(&["encryptSecrets", "--yes"]), json!([]));
+    assert_eq!(
+        cluster.khactl_json("cp1", &["encryption", "status"])["state"],
+        "on"
+    );
+    cluster.await_status("no default is lacking", |status| {
+        status
+            .problems
+            .iter()
+            .all(|it| it.code != codes::DEFAULTS_LACKING)
+    });
 }
 
 /// For each copy of the built-in target that `host` lists, whether it has a full backup.

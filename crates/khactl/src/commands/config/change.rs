@@ -158,7 +158,10 @@ async fn reviewed(
     Ok(outcome(preview, warnings))
 }
 
-async fn call(agent: &Agent, request: ApplyConfigRequest) -> Result<ApplyConfigResponse, Failure> {
+pub(super) async fn call(
+    agent: &Agent,
+    request: ApplyConfigRequest,
+) -> Result<ApplyConfigResponse, Failure> {
     let answer = agent.connect().await?.apply_config(request).await;
     let answer = answer.map_err(|status| failure(agent, CHANGE, &status))?;
     Ok(answer.into_inner())

@@ -58,14 +58,13 @@ fn an_existing_cluster_gets_no_default_from_a_file() {
 
 #[test]
 fn a_refusal_is_stored_and_kept() {
-    let file = spec(
-        "    recommendedFlags: false\n    etcd: {compareEvery: never}\n  \
-         security: {encryptSecrets: false, audit: false, profiling: true, podSecurity: false,\n    \
-         controllerCertificates: false, serviceAccountKey: ecdsa, verifyKubelets: false,\n    \
-         nodeRestriction: false}\n  addons: {networkPolicy: {enabled: false}}\n  \
-         nodes: {bundle: /n, protectHosts: false, apiKeepalive: false, pruneImages: false,\n    \
-         blockExternal: false, containerd: {standardPaths: false}}\n",
-    );
+    let mut tree = serde_json::json!(spec(NODES));
+    for default in &SAFE_DEFAULTS {
+        let path = default.path();
+        *path.split('.').fold(&mut tree, |tree, key| &mut tree[key]) =
+            serde_saphyr::from_str(default.refusal()).unwrap();
+    }
+    let file = ClusterSpec::parse(&tree.to_string()).unwrap();
     let new = stored(&file.clone().for_new_cluster());
     assert!(SAFE_DEFAULTS.iter().all(|it| it.is_declined(&new)));
     assert_eq!(lacking(&new), [""; 0]);

@@ -13,7 +13,6 @@ pub(super) fn fields(spec: &ValidSpec) -> BTreeMap<String, String> {
     tree["spec"]["vip"]["mode"] = serde_json::json!(spec.vip.mode);
     tree["spec"]["failover"] = serde_json::json!(spec.failover);
     tree["spec"]["repair"] = serde_json::json!(spec.repair);
-    tree["spec"]["security"] = serde_json::json!(spec.security);
     tree["spec"]["metrics"] = serde_json::json!(spec.metrics);
     tree["spec"]["alerts"] = serde_json::json!(spec.alerts);
     tree["spec"]["balancer"]["replayHandshake"] = spec.balancer.replay_handshake.into();
