@@ -92,7 +92,7 @@ impl SecuritySpec {
 
     /// Releases up to 0.7.0 stored all of their five fields if one was set. In such a section, an
     /// unsafe value is not known to be the operator's choice.
-    pub(super) fn is_written_out(self) -> bool {
+    pub fn is_written_out(self) -> bool {
         let older = [
             self.encrypt_secrets,
             self.audit,
@@ -108,7 +108,8 @@ impl SecuritySpec {
     }
 
     /// The same settings, without the fields that were only written out.
-    pub(super) fn chosen(self) -> Self {
+    #[must_use]
+    pub fn chosen(self) -> Self {
         if !self.is_written_out() {
             return self;
         }

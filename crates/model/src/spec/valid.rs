@@ -258,6 +258,7 @@ impl ValidSpec {
         });
         spec.backup = None;
         spec.nodes = None;
+        spec.addons.network_policy = None;
         spec.alerts = super::AlertsSpec::default();
         self
     }

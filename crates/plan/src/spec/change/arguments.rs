@@ -114,7 +114,11 @@ pub fn storage_flag_changed<'a>(one: &'a ValidSpec, other: &'a ValidSpec) -> Opt
 /// `spec` with the component arguments, environment and files of `other`; `None` in external mode, or if no valid spec has them.
 pub fn with_arguments_of(spec: &ValidSpec, other: &ValidSpec) -> Option<ValidSpec> {
     let mut tree = serde_json::to_value(spec).ok()?;
-    let from = serde_json::to_value(other).ok()?;
+    let mut from = serde_json::to_value(other).ok()?;
+    if !spec.security.is_written_out() {
+        // Otherwise values that nobody chose would come back as refusals.
+        from["spec"]["security"] = serde_json::json!(other.security.chosen());
+    }
     if spec.control_plane.mode != Mode::Managed {
         return None;
     }
