@@ -11,8 +11,13 @@ impl Cluster {
     /// Returns what the last block printed.
     #[track_caller]
     pub fn follow_runbook(&self, section: &str, values: &[(&str, &str)]) -> String {
-        let page = repository().join("docs/recovering/disaster-recovery.md");
-        let page = fs::read_to_string(page).expect("the runbook");
+        self.follow_page("recovering/disaster-recovery.md", section, values)
+    }
+
+    /// Like [`Self::follow_runbook`], for any page below `docs`.
+    #[track_caller]
+    pub fn follow_page(&self, page: &str, section: &str, values: &[(&str, &str)]) -> String {
+        let page = fs::read_to_string(repository().join("docs").join(page)).expect("the page");
         let Some(text) = page.split("\n## ").find(|text| text.starts_with(section)) else {
             panic!("the runbook has no section {section:?}");
         };

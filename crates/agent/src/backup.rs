@@ -6,6 +6,7 @@
 //!      └ watch ────▶ shipper ─▶ spool (per target) ─┘
 //! ```
 
+mod admins;
 mod built_in;
 pub(crate) mod contents;
 mod context;

@@ -16,7 +16,7 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 pub enum FullKind {
     /// An upgrade is about to begin, or the keys or the Kubernetes version changed.
     Milestone = 96,
-    /// Only the join tokens changed.
+    /// Only the join tokens, the nodes or the administrators changed.
     Tokens = 97,
     /// Files, manifests or the spec changed, or a target needed a new start.
     Triggered = 98,

@@ -7,10 +7,12 @@ use khactl_errors::codes;
 use khactl_lab::VIP;
 use khactl_tests::{Cluster, LONG, Running, SOON, now_ms, until};
 
-const DIRECTORY: &str = "/var/lib/khactl/built-in-backup";
+use crate::people;
+
+pub(crate) const DIRECTORY: &str = "/var/lib/khactl/built-in-backup";
 
 /// Runs the README's `init`, and joins the other hosts.
-fn create(name: &str, hosts: usize) -> Cluster {
+pub(crate) fn create(name: &str, hosts: usize) -> Cluster {
     let cluster = Cluster::boot(name, hosts);
     let bundle = cluster.lab().bundle_inside().expect("a bundle");
     let init = format!("khactl init --vip {VIP} --bundle {}", bundle.display());
@@ -29,7 +31,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Makes a change, and waits until every copy has it.
-fn put_and_await(cluster: &Cluster, name: &str) {
+pub(crate) fn put_and_await(cluster: &Cluster, name: &str) {
     let before_ms = now_ms();
     cluster.put(name);
     let revision = cluster.revision();
@@ -52,6 +54,8 @@ fn put_and_await(cluster: &Cluster, name: &str) {
 fn a_cluster_without_any_setting_is_restored_from_one_surviving_disk() {
     let cluster = &create("e2ebuiltin", 2);
     let token = cluster.create_shop();
+    people::add(cluster);
+    people::alice_leaves(cluster);
     put_and_await(cluster, "last");
     let status = cluster.sh("cp1", "khactl status");
     assert!(status.contains("target   builtIn"), "{status}");
@@ -67,6 +71,7 @@ fn a_cluster_without_any_setting_is_restored_from_one_surviving_disk() {
     assert!(!printed.contains("--signer"), "{printed}");
     cluster.assert_shop(&token);
     cluster.assert_there(&["last"]);
+    people::assert_admins(cluster, &["eve"]);
 
     cluster.step("the only member is reset by force alone, and keeps its backup");
     put_and_await(cluster, "restored");

@@ -32,6 +32,7 @@ mod nodes;
 mod oidc;
 mod operations;
 mod partition;
+mod people;
 mod preflight;
 mod reconfigure;
 mod rehearsal;

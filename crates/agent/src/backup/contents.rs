@@ -202,7 +202,8 @@ impl Contents {
         })
     }
 
-    /// A digest of the keys, files, manifests and spec, followed by one of the tokens and nodes, and one of the keys and the bundle.
+    /// A digest of the keys, files, manifests and spec, followed by one of the tokens, nodes and
+    /// administrators, and one of the keys and the bundle.
     /// It includes sealed data, so it reveals nothing about a weak secret in a file.
     pub(crate) fn inputs(&self) -> String {
         let files: Vec<_> = self
@@ -232,7 +233,7 @@ impl Contents {
             self.state.last_etcd_repair(),
         );
         let nodes = self.state.restorable_nodes();
-        let parts = [
+        let mut parts = [
             serde_json::to_vec(&all),
             // Without nodes, the digest is the one that older agents compute.
             if nodes.is_empty() {
@@ -250,6 +251,11 @@ impl Contents {
             },
             serde_json::to_vec(&(&keys, spec.as_ref().map(|spec| &spec.control_plane.bundle))),
         ];
+        // Without administrators, the digest is the one that older agents compute.
+        if let Ok(part) = &mut parts[1] {
+            let groups = self.state.people.groups();
+            part.extend(groups.into_iter().flat_map(String::into_bytes));
+        }
         let digests = parts.map(|json| sha256_hex(&json.expect("it has text keys alone")));
         digests
             .each_ref()

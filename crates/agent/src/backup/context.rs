@@ -1,4 +1,5 @@
-//! The context of segments: the encryption keys and join tokens, which change between full backups.
+//! The context of segments: the encryption keys, join tokens and administrators, which change
+//! between full backups.
 
 use khactl_backup::{Context, Folded, Point, read_changes};
 use khactl_model::spec::ValidSpec;
@@ -33,6 +34,7 @@ pub(super) fn of(state: &ClusterState, sealing: &SealingKey, spec: &ValidSpec) -
         tokens: usable
             .map(|token| (token.id.clone(), token.uses_left))
             .collect(),
+        admins: super::admins::to_bytes(&state.people.admins),
     }
 }
 

@@ -34,8 +34,16 @@ pub(crate) struct Restore<'a> {
     pub is_trusted: bool,
 }
 
-/// Returns the warnings, and the note for the restored cluster if newer data can turn up later.
-pub(crate) async fn than_backup(restore: &Restore<'_>) -> (Vec<String>, Option<Cutoffs>) {
+/// The result of the search.
+pub(crate) struct Newer {
+    /// Another place has data after the end of the source.
+    pub is_found: bool,
+    /// The note for the restored cluster, if newer data can turn up later.
+    pub cutoffs: Option<Cutoffs>,
+}
+
+/// Returns the warnings too.
+pub(crate) async fn than_backup(restore: &Restore<'_>) -> (Vec<String>, Newer) {
     let (verified, source) = (restore.verified, restore.source);
     let (full, contents) = (&verified.manifest.description, &verified.contents);
     let ((ancestry, is_serving), cutoffs): (_, Cutoffs) = match restore.running {
@@ -113,7 +121,11 @@ pub(crate) async fn than_backup(restore: &Restore<'_>) -> (Vec<String>, Option<C
         decided,
         at_ms: time::wall_ms(),
     };
-    (warnings, (!is_settled).then(|| cutoffs.with(cutoff)))
+    let newer = Newer {
+        is_found: has_newer,
+        cutoffs: (!is_settled).then(|| cutoffs.with(cutoff)),
+    };
+    (warnings, newer)
 }
 
 /// The warnings for a recovery from this host, whose data ends at `revision`.

@@ -10,6 +10,7 @@ use khactl_model::spec::ValidSpec;
 use khactl_plan::maintenance::backup::revision_bump;
 use khactl_plan::nodes::fencing::restore::StoredPods;
 use khactl_plan::spec::encryption::storage_prefix;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -48,6 +49,8 @@ pub(crate) struct Data {
     pub highest_revision: i64,
     /// If set, every other worker token is left out.
     pub kept_tokens: Option<WorkerTokens>,
+    /// If set, the binding of every other group of administrators is left out.
+    pub kept_admins: Option<BTreeSet<String>>,
 }
 
 /// The data directory of an etcd cluster with one member.
@@ -166,6 +169,10 @@ impl Data {
                 .map_err(etcd_error)?,
             None => Vec::new(),
         };
+        if let Some(kept) = &self.kept_admins {
+            let deleted = super::admins::delete_bindings(client, &prefix, kept).await;
+            deleted.map_err(etcd_error)?;
+        }
         // Otherwise API servers that no longer exist stay in the endpoints of the `kubernetes` Service.
         let revision = client
             .delete_prefix(&format!("{prefix}masterleases/"))

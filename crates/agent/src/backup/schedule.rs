@@ -97,7 +97,13 @@ async fn take_when_due<'a>(
     let _ = starts.wait_for(|count| *count > 0).await;
     let (mut retry, mut checks) = (Backoff::default(), vec![Check::default(); targets.len()]);
     let (mut inputs, mut inputs_due_ms) = (String::new(), 0);
+    let mut admins = member.cluster.state().people.groups();
     loop {
+        // A revocation must not wait for the next reading of the inputs.
+        let former = std::mem::replace(&mut admins, member.cluster.state().people.groups());
+        if !former.is_subset(&admins) {
+            inputs_due_ms = 0;
+        }
         if starts.has_changed().unwrap_or(false) {
             starts.mark_unchanged();
             check_now(&mut checks);

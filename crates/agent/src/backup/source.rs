@@ -10,6 +10,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::admins::{self, LastRecord};
 use super::contents::Contents;
 use super::rebuild::{CHANGES, Data, SNAPSHOT};
 use super::work::{self, WorkDir, require_space};
@@ -69,6 +70,8 @@ pub(crate) struct Verified {
     pub listed_at_ms: i64,
     /// Whether its signer was compared with a known fingerprint.
     pub signer_checked: bool,
+    /// Whether the state's administrators are those at the end of the source, whatever the point.
+    pub has_last_admins: bool,
     pub warnings: Vec<String>,
 }
 
@@ -111,6 +114,7 @@ impl Verified {
                 snapshot_revision: description.revision_from,
                 highest_revision: description.revision,
                 kept_tokens: None,
+                kept_admins: None,
             },
             origin: Origin {
                 timeline: description.timeline,
@@ -122,6 +126,7 @@ impl Verified {
             manifest,
             contents,
             signer_checked: !wanted.signers.is_empty(),
+            has_last_admins: false,
             warnings: Vec::new(),
         }
     }
@@ -203,6 +208,16 @@ async fn verify_target(
         )
     }));
     verified.warnings.extend(checked.warning());
+    let (manifest, state) = (&verified.manifest, &mut verified.contents.state);
+    let last = match admins::last_record(&all, &catalog, chain.full) {
+        LastRecord::Archive => Some(state.people.admins.clone()),
+        LastRecord::Segment(name) => admins::read(target, name, manifest, &wanted.keys).await,
+        LastRecord::Unknown => None,
+    };
+    if let Some(last) = last {
+        Arc::make_mut(state).people.set_admins(last);
+        verified.has_last_admins = true;
+    }
     (verified.history, verified.listed_at_ms) = (catalog, listed_at_ms);
     Ok(verified)
 }

@@ -268,6 +268,7 @@ async fn copy_snapshot(agent: &Agent, path: PathBuf) -> Result<Data, AgentError>
         snapshot_revision: 0,
         highest_revision: 0,
         kept_tokens: None,
+        kept_admins: None,
     })
 }
 

@@ -355,6 +355,7 @@ pub(super) async fn create_cluster(
     let mut maintenance = std::mem::take(&mut seed.maintenance);
     maintenance.retain(|marked| nodes.iter().any(|(name, _)| name == marked));
     let pools = std::mem::take(&mut seed.pools).restore_commands();
+    let people = std::mem::take(&mut seed.people).restore_commands();
     let sets = std::mem::take(&mut seed.manifests);
     let mut params = seed.params.clone();
     params.retain(|_, value| !value.is_empty());
@@ -425,8 +426,8 @@ pub(super) async fn create_cluster(
         {
             member.cluster.propose(actor, command.into()).await?;
         }
-        for command in pools {
-            member.cluster.propose(actor, command.into()).await?;
+        for command in pools.into_iter().map(Command::from).chain(people) {
+            member.cluster.propose(actor, command).await?;
         }
         for name in maintenance {
             let mark = TurnCommand::SetMaintenance { name, active: true };

@@ -11,7 +11,7 @@ mod node_changes;
 mod running;
 
 use khactl_backup::key_file::{self, BUILT_IN_DIRECTORY};
-use khactl_backup::{Ancestry, Cutoffs, Directory, Keys, Point, S3Credentials, Signer};
+use khactl_backup::{Ancestry, Directory, Keys, Point, S3Credentials, Signer};
 use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::rehearsal::is_rehearsal;
@@ -151,7 +151,7 @@ async fn verify(
         wanted.signers = vec![signer];
     }
     let (source, note) = (open(running, request)?, ProgressText::default());
-    let verify = source::verify(&agent.config, &source, wanted, &note);
+    let verify = Box::pin(source::verify(&agent.config, &source, wanted, &note));
     let verified = progress.during(VERIFY, &note, verify).await?;
     for warning in &verified.warnings {
         progress.warn(VERIFY, warning).await;
@@ -164,7 +164,7 @@ fn is_below(path: &Path, directory: &Path) -> bool {
     real.is_some_and(|(path, directory)| path.starts_with(directory))
 }
 
-/// Warns of newer backups, and returns the note by which the restored cluster recognizes them.
+/// Searches for newer backups, and warns of them.
 async fn warn_of_newer_data(
     agent: &Agent,
     verified: &Verified,
@@ -172,7 +172,7 @@ async fn warn_of_newer_data(
     running: Option<&Cluster>,
     request: &v1::RestoreRequest,
     progress: &Progress<'_>,
-) -> Option<Cutoffs> {
+) -> newer::Newer {
     let restore = newer::Restore {
         verified,
         source: &request.source,
@@ -185,11 +185,11 @@ async fn warn_of_newer_data(
     progress
         .waiting(VERIFY, "comparing it with the other backups")
         .await;
-    let (warnings, cutoffs) = Box::pin(newer::than_backup(&restore)).await;
+    let (warnings, found) = Box::pin(newer::than_backup(&restore)).await;
     for warning in &warnings {
         progress.warn(VERIFY, warning).await;
     }
-    cutoffs
+    found
 }
 
 fn point(request: &v1::RestoreRequest) -> Point {

@@ -4,7 +4,7 @@ use khactl_model::carried_keys::InterruptedRotation;
 use khactl_model::command::{AddToken, SealedCa, SealedSecret};
 use khactl_model::manifests::ManifestSet;
 use khactl_model::spec::{FILE_SECRET, Mode, ValidSpec};
-use khactl_model::state::{Key, NodeRecord, Origin};
+use khactl_model::state::{Key, NodeRecord, Origin, People};
 use khactl_pki::{Ca, CaName, SealingKey};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -41,6 +41,7 @@ pub(super) struct Seed {
     pub maintenance: Vec<String>,
     pub pools: khactl_model::state::Pools,
     pub manifests: BTreeMap<String, ManifestSet>,
+    pub people: People,
 }
 
 impl Seed {
@@ -60,6 +61,7 @@ impl Seed {
             maintenance: Vec::new(),
             pools: khactl_model::state::Pools::default(),
             manifests: BTreeMap::new(),
+            people: People::default(),
         })
     }
 

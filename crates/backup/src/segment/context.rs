@@ -15,6 +15,9 @@ pub struct Context {
     /// The uses left of each join token that is not revoked, by its ID.
     #[prost(btree_map = "string, uint32", tag = "2")]
     pub tokens: BTreeMap<String, u32>,
+    /// The administrators who are not revoked, in the agent's format; empty if there are none.
+    #[prost(bytes = "vec", tag = "3")]
+    pub admins: Vec<u8>,
 }
 
 /// Omits the encryption keys.

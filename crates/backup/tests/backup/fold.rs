@@ -210,6 +210,7 @@ async fn a_later_timeline_follows_if_it_has_its_keys_and_an_endorsed_signer() {
     let context = Context {
         encryption: b"new key".into(),
         tokens: BTreeMap::from([("abcdef".to_owned(), 1)]),
+        admins: Vec::new(),
     };
     let later = Segment {
         context: Some(context.clone()),

@@ -73,6 +73,7 @@ impl FreshSnapshot {
             snapshot_revision: self.revision,
             highest_revision: self.revision,
             kept_tokens: None,
+            kept_admins: None,
         };
         let counted = read_back(agent, data, spec, &self.encryption, emulation, detail);
         Box::pin(counted).await?;

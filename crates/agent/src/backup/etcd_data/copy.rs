@@ -114,6 +114,7 @@ impl RunningCopy {
             snapshot_revision,
             highest_revision,
             kept_tokens: None,
+            kept_admins: None,
         })
     }
 }

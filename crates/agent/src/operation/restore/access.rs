@@ -2,15 +2,18 @@
 
 use khactl_errors::codes;
 use khactl_model::spec::ValidSpec;
+use khactl_model::state::People;
 use khactl_proto::v1;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::CONTEXT;
+use super::{CONTEXT, VERIFY};
 use crate::backup::cluster_etcd;
 use crate::backup::worker_tokens::{self, WorkerTokens};
 use crate::error::AgentError;
 use crate::operation::progress::Progress;
 use crate::operation::worker_token;
+use crate::pki::admins::Servers;
 use crate::reconcile::workloads::drains::list_pods as list_names;
 use crate::state::cluster::Cluster;
 use crate::state::member::Member;
@@ -63,6 +66,66 @@ pub(super) async fn refuse_outdated(
         ));
     }
     Ok(())
+}
+
+/// Refuses data that keeps the bindings of the groups `kept`, if one of them has been revoked.
+pub(super) fn refuse_revoked(cluster: &Cluster, kept: &BTreeSet<String>) -> Result<(), AgentError> {
+    if kept.is_subset(&cluster.state().people.groups()) {
+        return Ok(());
+    }
+    Err(AgentError::new(
+        codes::BACKUP_SETTINGS_CONFLICT,
+        CONTEXT,
+        "an administrator was revoked while the data was being prepared",
+        "run the command again; nothing was changed",
+    ))
+}
+
+/// The administrators that a restore on a clean host takes over. Unless the backup `is_current`,
+/// a user may have been revoked since, so only root's kubeconfigs stay valid: whoever was root on
+/// a member could copy the keys that the restore brings back anyway.
+pub(super) async fn restored_people(
+    backup: &People,
+    is_current: bool,
+    progress: &Progress<'_>,
+) -> People {
+    let (mut people, mut admins) = (backup.clone(), backup.admins.clone());
+    let ended = admins.extract_if(.., |person, _| !is_current && !People::is_root(person));
+    let ended: Vec<_> = ended.map(|(person, _)| person).collect();
+    if !ended.is_empty() {
+        let text = format!(
+            "this backup does not show who has been revoked since, so these administrators need \
+             new kubeconfigs: {}",
+            list_names(&ended)
+        );
+        progress.warn(VERIFY, &text).await;
+    }
+    if !admins.is_empty() {
+        let text = format!(
+            "the kubeconfigs of these administrators stay valid: {}. Run `khactl user revoke NAME` \
+             for each that was revoked after this source's last backup",
+            admins.keys().cloned().collect::<Vec<_>>().join(", ")
+        );
+        progress.warn(VERIFY, &text).await;
+    }
+    people.set_admins(admins);
+    people
+}
+
+/// Creates the bindings that are newer than the restored data, before the command returns.
+pub(super) async fn bind_admins(cluster: &Cluster, progress: &Progress<'_>) {
+    // The bindings are written in this order.
+    let Some(last) = cluster.state().people.groups().pop_last() else {
+        return;
+    };
+    let bind = async {
+        let servers = Servers::find(cluster).await?;
+        servers.settle(cluster, &last, true).await
+    };
+    if let Err(cause) = bind.await {
+        let text = format!("the administrators' kubeconfigs may not work yet: {cause}");
+        progress.warn("kube-apiserver", &text).await;
+    }
 }
 
 /// Lists the tokens that admit a host after a restore on a clean host, where nothing records a later revocation.

@@ -89,6 +89,7 @@ pub(super) async fn run(
         {
             progress.warn("vip", &warning).await;
         }
+        Box::pin(super::access::bind_admins(&member.cluster, progress)).await;
         Box::pin(super::access::list_valid_tokens(&member, progress)).await;
         if let Some(spec) = &spec {
             init::warn_about_vip(progress, spec).await;
@@ -145,7 +146,7 @@ async fn create(
     mut params: Params,
     progress: &Progress<'_>,
 ) -> Result<Arc<Member>, AgentError> {
-    let verified = verify(agent, None, request, progress).await?;
+    let mut verified = verify(agent, None, request, progress).await?;
     if !verified.signer_checked {
         let text = format!(
             "no `--signer` was given, and anyone who knows the recipient can create an archive: compare its signer, {}, \
@@ -257,13 +258,16 @@ async fn create(
             );
             progress.warn(VERIFY, &text).await;
         }
-        if let Some(cutoffs) =
-            warn_of_newer_data(agent, &verified, &spec, None, request, progress).await
-        {
+        let newer = warn_of_newer_data(agent, &verified, &spec, None, request, progress).await;
+        verified.has_last_admins &= !newer.is_found;
+        if let Some(cutoffs) = newer.cutoffs {
             let note = notes::seal(&seed.sealing, cluster_id, &cutoffs)?;
             seed.secrets.insert(note.name.clone(), note);
         }
     }
+    let is_current = verified.has_last_admins;
+    seed.people = super::access::restored_people(&seed.people, is_current, progress).await;
+    verified.data.kept_admins = Some(seed.people.groups());
     let consequences = consequences(&verified, &spec, rehearsal);
     progress.finish(VERIFY).await;
 
@@ -558,6 +562,7 @@ fn seed(
         maintenance: state.restorable_maintenance(),
         pools: state.nodes.pools.clone(),
         manifests: state.manifests.sets.clone(),
+        people: state.people.clone(),
     };
     let pause = Pause::secret_name();
     let dropped = [READ_KEYS, PENDING_READ_KEYS, rehearsal::MARKER, &pause];

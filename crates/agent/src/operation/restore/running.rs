@@ -96,6 +96,7 @@ pub(super) async fn run(
     }
     followed?;
     warn_of_unready_hosts(member, progress).await;
+    Box::pin(access::bind_admins(&member.cluster, progress)).await;
     progress
         .done(&record.map(restore::summary).unwrap_or_default())
         .await;
@@ -171,6 +172,8 @@ async fn begin(
     progress.warn(VERIFY, access::PERMISSIONS).await;
     let tokens = access::present_tokens(&member.cluster, &spec).await;
     input.data.kept_tokens = Some(tokens.clone().unwrap_or_default());
+    let admins = member.cluster.state().people.groups();
+    input.data.kept_admins = Some(admins.clone());
     progress.finish(VERIFY).await;
 
     let data = Prepared::of(agent, &spec, input.data, &tools, progress).await?;
@@ -216,6 +219,7 @@ async fn begin(
     params.extend(previous().map(|path| (REPLACED.to_owned(), path)));
     access::refuse_outdated(&member.cluster, &spec, tokens.as_ref()).await?;
     member.cluster.barrier_for(CONTEXT).await?;
+    access::refuse_revoked(&member.cluster, &admins)?;
     let superseded = match admit(&member.cluster, &params)? {
         // Another host has begun the same restore meanwhile.
         Admission::Follow(id) => return Ok(id),

@@ -57,7 +57,9 @@ pub(super) async fn load(
     require_compatible(&verified, spec)?;
     warn_of_older_etcd(&verified, spec, progress).await;
     Ok(Input {
-        cutoffs: warn_of_newer_data(agent, &verified, spec, Some(cluster), request, progress).await,
+        cutoffs: warn_of_newer_data(agent, &verified, spec, Some(cluster), request, progress)
+            .await
+            .cutoffs,
         encryption: verified.contents.encryption()?,
         described: described(&verified),
         origin: verified.origin,
