@@ -110,7 +110,7 @@ lint: rocksdb ## read-only checks: format, lints, workflows, dependencies, docs 
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@$(ENV); cargo clippy --locked --workspace --test '*' -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
-	@scripts/python-lint packaging/sbom.py packaging/licenses.py scripts/bench-backup.py scripts/machine-writer.py crates/lab/src/impair/delay.py tests/src/grown/evict.py tests/bmc/simulator.py tests/storage/driver.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,confirm context fencing join node node_settings routed) tests/conformance/*.py
+	@scripts/python-lint packaging/sbom.py packaging/licenses.py scripts/bench-backup.py scripts/machine-writer.py crates/lab/src/impair/delay.py tests/src/grown/evict.py tests/bmc/simulator.py tests/storage/driver.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,confirm context fencing join node node_settings private_spec routed) tests/conformance/*.py
 	@python3 -B tests/conformance/report_test.py --quiet
 	@scripts/vocabulary
 	@scripts/browser lint

@@ -35,6 +35,11 @@
         name: khactl.cluster.khactl
         tasks_from: ask
 
+    - name: Protect the spec of an earlier run
+      ansible.builtin.include_role:
+        name: khactl.cluster.khactl
+        tasks_from: protect_spec
+
     - name: Show the hosts that are skipped
       ansible.builtin.debug:
         msg: "{{ inventory_hostname }} is not a cluster member and is skipped: use the playbook khactl.cluster.site to install khactl on it"

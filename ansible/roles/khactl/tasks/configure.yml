@@ -4,7 +4,9 @@
   ansible.builtin.command:
     argv: [khactl, -o, json, config, diff, -f, "{{ khactl_spec_seen }}"]
     stdin: "{{ khactl_spec_text }}"
-  no_log: "{{ khactl_spec_is_secret | bool }}"
+  vars:
+    ansible_pipelining: true
+  no_log: true
   register: khactl_difference
   changed_when: false
   failed_when: false
@@ -17,7 +19,7 @@
   ansible.builtin.assert:
     # Check mode has not installed a new node bundle (KHA4000), or copied the files of a registry (KHA4800).
     that: khactl_difference.rc == 0 or ansible_check_mode and khactl_nodes_enabled | bool and khactl_difference.stderr is search('KHA4000|KHA4800')
-    fail_msg: "{{ khactl_difference.stderr_lines }}"
+    fail_msg: "{{ khactl_difference.stderr_lines | default([khactl_difference.msg | default('')], true) }}"
     quiet: true
   when: khactl_difference is not skipped
 
@@ -51,8 +53,19 @@
   ansible.builtin.command:
     argv: "{{ ['khactl', 'config', 'apply', '-f', '/etc/khactl/cluster.yaml']
       + (['--yes'] if khactl_spec_warnings | length > 0 else []) }}"
+  register: khactl_applied
   changed_when: true
+  failed_when: false
+  # It prints the changed values.
+  no_log: true
   when:
     - khactl_difference is not skipped
     - khactl_difference.rc != 0 or (khactl_difference.stdout | from_json).changes | length > 0
     - khactl_confirm_spec | bool or khactl_spec_warnings | length == 0
+
+- name: Show why the spec was not applied
+  ansible.builtin.assert:
+    that: khactl_applied.rc | default(1) == 0
+    fail_msg: "{{ khactl_applied.stderr_lines | default([khactl_applied.msg | default('')], true) }}"
+    quiet: true
+  when: khactl_applied is not skipped

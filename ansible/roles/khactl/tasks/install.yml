@@ -1,4 +1,7 @@
 ---
+- name: Protect the spec of an earlier run
+  ansible.builtin.import_tasks: protect_spec.yml
+
 - name: Configure the agent's identity
   ansible.builtin.include_tasks: identity.yml
   when: not khactl_has.configured
@@ -41,14 +44,8 @@
   ansible.builtin.include_tasks: fencing.yml
   when: khactl_fence_devices | length > 0
 
-- name: Write the cluster's spec
-  ansible.builtin.copy:
-    content: "{{ khactl_spec_text }}"
-    dest: /etc/khactl/cluster.yaml
-    owner: root
-    group: root
-    mode: "{{ '0600' if khactl_spec_is_secret | bool else '0644' }}"
-  no_log: "{{ khactl_spec_is_secret | bool }}"
+- name: Store the spec
+  ansible.builtin.include_tasks: write_spec.yml
   when:
     - khactl_has.spec != khactl_spec_text | hash('sha256')
     - khactl_has.folder or not ansible_check_mode

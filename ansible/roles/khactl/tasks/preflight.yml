@@ -4,8 +4,9 @@
   ansible.builtin.command:
     argv: "{{ ['khactl', '-o', 'json', 'preflight', '-f', khactl_spec_seen] + khactl_preflight_join + khactl_preflight_peers }}"
     stdin: "{{ khactl_spec_text }}"
-  no_log: "{{ khactl_spec_is_secret | bool }}"
+  no_log: true
   vars:
+    ansible_pipelining: true
     khactl_preflight_join: "{{ [] if inventory_hostname == khactl_founder else ['--join'] }}"
     khactl_preflight_peers: >-
       {{ khactl_hosts_wanted | rejectattr('inventory_name', 'equalto', inventory_hostname) | map(attribute='address')

@@ -7,10 +7,11 @@
     stdin: "{{ khactl_spec_text }}"
     creates: /var/lib/khactl-import/own-spec
   vars:
+    ansible_pipelining: true
     # The age of an unchanged file tells khactl which changes were made without it.
     khactl_reviewed_file: "{{ '/etc/khactl/cluster.yaml'
       if khactl_has.spec == khactl_spec_text | hash('sha256') else '/dev/stdin' }}"
-  no_log: "{{ khactl_spec_is_secret | bool }}"
+  no_log: true
   register: khactl_difference
   changed_when: false
   failed_when: false

@@ -59,11 +59,11 @@ khactl_spec_whole: >-
   | combine({'spec': {'security': khactl_security}} if khactl_security | length > 0 else {}, recursive=true)
   | combine({'spec': khactl_spec}, recursive=true)
   | khactl.cluster.with_kept_settings(khactl_kept | default({})) }}
+# It can hold keys and tokens, so a task that passes it on needs no_log and ansible_pipelining.
 khactl_spec_text: "{{ khactl_spec_whole | to_nice_yaml(indent=2, sort_keys=false) }}"
-# spec.files and vip.onAcquire can hold keys.
-khactl_spec_is_secret: "{{ 'files' in khactl_spec or khactl_spec.vip.onAcquire is defined }}"
+khactl_spec_file: /etc/khactl/cluster.yaml
 # Where to read it for who only looks: in check mode the hosts have no such file, or an older one.
-khactl_spec_seen: "{{ '/dev/stdin' if ansible_check_mode else '/etc/khactl/cluster.yaml' }}"
+khactl_spec_seen: "{{ '/dev/stdin' if ansible_check_mode else khactl_spec_file }}"
 # What must be confirmed, from this host's latest `khactl config diff`.
 khactl_spec_warnings: >-
   {{ (khactl_difference.stdout | from_json).warnings | default([])
