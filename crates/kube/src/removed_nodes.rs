@@ -1,5 +1,6 @@
 //! Keeps the kubelets of removed nodes out. Kubernetes cannot revoke a certificate, so an admission policy refuses their users.
-//! The policy's annotation lists these names, and the caller keeps a copy, because a restore takes the policy back in time.
+//! The policy's annotation lists these names. The caller keeps a copy, because a restore takes the
+//! policy back in time, and because it can be edited or deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +15,7 @@ use crate::{Api, ApiError, admission};
 const NAME: &str = "khactl-removed-nodes";
 const ANNOTATION: &str = "khactl.io/removed";
 const USER_PREFIX: &str = "system:node:";
+const IS_AMONG: &str = "variables.node in ";
 const REQUESTS: &str = "certificatesigningrequests";
 const CLIENT_REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests?fieldSelector=spec.signerName%3Dkubernetes.io/kube-apiserver-client-kubelet";
 /// An expression may have 100,000 characters. The oldest names are dropped first.
@@ -22,23 +24,22 @@ const NAMES_MAX: usize = 1_000;
 /// When each name was removed, in seconds since the Unix epoch.
 pub type Removals = BTreeMap<String, i64>;
 
-/// Adds `removed` and the `forgotten` removals to the policy, corrects it, and returns its list. `is_recorded` tells whether khactl
+/// Adds `removed` and the caller's `copy` to the policy, corrects it, and returns its list. `is_recorded` tells whether khactl
 /// runs a node of that name again. The `unfenced` hosts still have their Nodes.
 pub async fn update(
     api: &Api,
     removed: &BTreeSet<&str>,
     unfenced: &[String],
-    forgotten: Removals,
+    copy: Removals,
     is_recorded: impl Fn(&str) -> bool,
     now_s: i64,
 ) -> Result<Removals, ApiError> {
     let stored = admission::find(api, NAME).await?;
-    if stored.is_none() && removed.is_empty() && forgotten.is_empty() {
-        return Ok(forgotten);
+    if stored.is_none() && removed.is_empty() && copy.is_empty() {
+        return Ok(copy);
     }
     let stored = stored.unwrap_or_default();
-    let mut removals = listed(&stored);
-    removals.extend(forgotten);
+    let mut removals = merged(&stored, copy, now_s);
     if !removals.is_empty() {
         let requests: Vec<Value> = api.list(CLIENT_REQUESTS).await?;
         for (name, at_s) in requests.iter().filter_map(kubeadm_join) {
@@ -53,12 +54,31 @@ pub async fn update(
 /// Whether the policy lists that name.
 pub async fn is_barred(api: &Api, name: &str) -> Result<bool, ApiError> {
     let stored = admission::find(api, NAME).await?;
-    Ok(listed(&stored.unwrap_or_default()).contains_key(name))
+    Ok(refused(&stored.unwrap_or_default()).any(|other| other == name))
 }
 
-fn listed(policy: &Value) -> Removals {
+/// Every name that the copy, the annotation or the policy's expressions have, with its last time.
+fn merged(policy: &Value, mut removals: Removals, now_s: i64) -> Removals {
     let text = policy["metadata"]["annotations"][ANNOTATION].as_str();
-    serde_json::from_str(text.unwrap_or_default()).unwrap_or_default()
+    let annotated = text.and_then(|text| serde_json::from_str::<Removals>(text).ok());
+    for (name, at_s) in annotated.into_iter().flatten() {
+        let known_s = removals.entry(name).or_insert(at_s);
+        *known_s = at_s.max(*known_s);
+    }
+    for name in refused(policy) {
+        removals.entry(name).or_insert(now_s);
+    }
+    removals
+}
+
+/// The names in the policy's expressions for removed and reused nodes.
+fn refused(policy: &Value) -> impl Iterator<Item = String> {
+    let variables = policy["spec"]["variables"].as_array().into_iter().flatten();
+    variables
+        .filter(|variable| variable["name"] == "removed" || variable["name"] == "reused")
+        .filter_map(|variable| variable["expression"].as_str()?.strip_prefix(IS_AMONG))
+        .filter_map(|list| serde_json::from_str::<Vec<String>>(list).ok())
+        .flatten()
 }
 
 fn add(removals: &mut Removals, removed: &BTreeSet<&str>, now_s: i64) {
@@ -93,7 +113,7 @@ fn kubeadm_join(request: &Value) -> Option<(String, i64)> {
 fn policy(removals: &Removals, unfenced: &[String], is_recorded: impl Fn(&str) -> bool) -> Value {
     let (reused, removed): (Vec<&String>, Vec<&String>) =
         removals.keys().partition(|name| is_recorded(name));
-    let is_among = |names: &[&String]| format!("variables.node in {}", json!(names));
+    let is_among = |names: &[&String]| format!("{IS_AMONG}{}", json!(names));
     let rule = |operation: &str, group: &str, resources: &[&str]| {
         json!({
             "apiGroups": [group], "apiVersions": ["*"],
@@ -220,6 +240,21 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(lists(), [r#"["n1","n3"]"#, "[]"]);
+    }
+
+    #[test]
+    fn a_damaged_list_is_rebuilt_from_the_copy_and_never_reads_as_empty() {
+        let list = |at_s: i64| Removals::from([("n1".to_owned(), at_s), ("n2".to_owned(), at_s)]);
+        let intact = policy(&list(60), &[], |name| name == "n2");
+        for damage in [json!("{\"n1\":"), json!("[]"), json!("{}"), Value::Null] {
+            let mut damaged = intact.clone();
+            damaged["metadata"]["annotations"][ANNOTATION] = damage;
+            assert_eq!(merged(&damaged, list(60), 90), list(60));
+            assert_eq!(merged(&damaged, Removals::new(), 90), list(90));
+        }
+        assert_eq!(merged(&Value::Null, list(60), 90), list(60));
+        // With the earlier time, a join between the two removals would take the name off the list.
+        assert_eq!(merged(&intact, list(30), 90), list(60));
     }
 
     #[test]

@@ -88,4 +88,15 @@ pub(super) fn remove_and_assert_revoked(cluster: &Cluster, node: &str) {
         policy["spec"]["variables"].to_string().contains(node),
         "{policy}"
     );
+    // Only the cluster state has the name then.
+    let policy = format!("validatingadmissionpolicy/{}", super::identity::POLICY);
+    let damage = r#"[
+        {"op": "replace", "path": "/metadata/annotations/khactl.io~1removed", "value": "{"},
+        {"op": "replace", "path": "/spec/variables/1/expression", "value": "false"}]"#;
+    cluster
+        .kubectl(&["patch", &policy, "--type=json", "--patch", damage])
+        .ok();
+    cluster.await_object("the list is rebuilt", &[&policy], |found| {
+        found["spec"]["variables"][1].to_string().contains(node)
+    });
 }

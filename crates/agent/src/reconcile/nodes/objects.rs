@@ -133,19 +133,12 @@ async fn bar_removed(
     let unsettled = removed.iter().filter(|name| !is_settled(&state, name));
     let own = unsettled.map(String::as_str).filter(is_own).collect();
     let unfenced: Vec<_> = unfenced::names(&state).cloned().collect();
-    let (copy, generation) = (
-        state.note::<RemovedNodes>(),
-        RemovedNodes::generation(&state),
-    );
-    let forgotten = if copy.generation == generation {
-        BTreeMap::new()
-    } else {
-        copy.names
-    };
+    let copy = state.note::<RemovedNodes>().names;
+    let generation = RemovedNodes::generation(&state);
     drop(state);
     let is_recorded = |name: &str| records.contains(name);
     let now_s = time::now_s();
-    let updated = removed_nodes::update(api, &own, &unfenced, forgotten, is_recorded, now_s).await;
+    let updated = removed_nodes::update(api, &own, &unfenced, copy, is_recorded, now_s).await;
     let status = updated.as_ref().err().and_then(ApiError::code);
     // Kubernetes before 1.30 has no admission policies.
     let names = if status == Some(404) {
