@@ -78,6 +78,8 @@ impl<'a> Kubeadm<'a> {
         let bind = "create clusterrolebinding kubeadm:cluster-admins --clusterrole=cluster-admin --group=kubeadm:cluster-admins";
         cluster.kubectl_until(&bind.split(' ').collect::<Vec<_>>(), SOON);
         use_kubeconfig("admin.conf");
+        let phase = "init phase bootstrap-token --config /etc/khactl/kubeadm.yaml";
+        cluster.sh(host, &format!("{} {phase}", kubeadm.display()));
         running
     }
 

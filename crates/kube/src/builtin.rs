@@ -23,6 +23,7 @@ use sha2::{Digest, Sha256};
 
 use crate::manifest::{Object, Package, PackageError};
 
+pub use kubeadm::ANONYMOUS_RULE;
 pub use metrics_server::registration;
 
 /// What `kubeadm join` needs. The first worker token creates this set.
@@ -41,7 +42,7 @@ pub const LOCAL_STORAGE: &str = "khactl-local-storage";
 pub const NETWORK_POLICY: &str = "khactl-network-policy";
 
 const SYSTEM: &str = "kube-system";
-const RBAC: &str = "rbac.authorization.k8s.io";
+pub(crate) const RBAC: &str = "rbac.authorization.k8s.io";
 /// On a Pod template, so that a changed configuration restarts the Pods.
 const CONFIG_HASH: &str = "khactl.io/config-hash";
 

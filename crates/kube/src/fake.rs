@@ -22,7 +22,7 @@ pub(crate) struct Server {
 }
 
 /// Every API version serves these kinds.
-const KINDS: [(&str, bool); 8] = [
+const KINDS: [(&str, bool); 12] = [
     ("APIService", false),
     ("CustomResourceDefinition", false),
     ("Job", true),
@@ -31,6 +31,10 @@ const KINDS: [(&str, bool); 8] = [
     ("Widget", true),
     ("Gadget", false),
     ("Namespace", false),
+    ("Role", true),
+    ("RoleBinding", true),
+    ("ClusterRole", false),
+    ("ClusterRoleBinding", false),
 ];
 
 pub(crate) fn start() -> (Api, Arc<Mutex<Server>>) {

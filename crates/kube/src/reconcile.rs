@@ -9,6 +9,7 @@ mod decide;
 mod discovery;
 mod failure;
 mod fields;
+mod imported_rules;
 mod jobs;
 pub mod preview;
 mod prune;
@@ -33,6 +34,7 @@ use failure::{Class, ReconcileError};
 use fields::Conflicts;
 
 pub(crate) use decide::is_protected;
+pub use imported_rules::{absent_rules, is_join_rule};
 pub use jobs::forget_jobs;
 
 /// The annotation that names the set which manages an object.
@@ -172,6 +174,10 @@ impl Reconciler {
                 .filter(|object| discovery.is_namespaced(object))
                 .cloned(),
         );
+    }
+
+    fn has_created(&self, object: &ObjectRef, live: &Live) -> bool {
+        live.is_created() || self.created.get(object) == Some(&live.metadata.uid)
     }
 
     fn is_settled(&self, object: &ObjectRef) -> bool {
@@ -370,10 +376,15 @@ impl Reconciler {
         if live.is_none() && jobs::is_job(object) && self.is_settled(object) {
             return Ok(Record::new(ObjectState::Applied, jobs::HAS_RUN));
         }
+        let is_join_rule = is_join_rule(pass.name, object);
+        if live.is_none() && is_join_rule && self.is_imported(pass, discovery).await? {
+            return Ok(Record::new(ObjectState::Kept, imported_rules::ABSENT));
+        }
         if let Some(live) = live.as_ref().filter(|live| !live.is_terminating()) {
             let is_builtin = pass.name.starts_with(RESERVED_PREFIX);
             let ours = self.created.get(object) == Some(&live.metadata.uid);
-            if decide::is_foreign(live, pass.name) && is_builtin && !ours && !pass.take_over {
+            let takes_over = pass.take_over && !is_join_rule;
+            if decide::is_foreign(live, pass.name) && is_builtin && !ours && !takes_over {
                 return Ok(Record::new(ObjectState::Kept, "khactl did not create it"));
             }
             let known = self.records.get(object);
@@ -397,9 +408,7 @@ impl Reconciler {
                 "fix the set's other objects first",
             ));
         }
-        let created = live.as_ref().is_none_or(|live| {
-            live.is_created() || self.created.get(object) == Some(&live.metadata.uid)
-        });
+        let created = (live.as_ref()).is_none_or(|live| self.has_created(object, live));
         let Some(change) =
             Change::plan(pass, &resource, object, body, live.as_ref(), created).await?
         else {

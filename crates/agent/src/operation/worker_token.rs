@@ -1,13 +1,13 @@
 //! Worker tokens. They are Secrets in Kubernetes, not part of the cluster state.
 
 use khactl_errors::codes;
-use khactl_kube::builtin::KUBEADM;
+use khactl_kube::builtin::{ANONYMOUS_RULE, KUBEADM};
 use khactl_kube::health;
+use khactl_kube::reconcile::absent_rules;
 use khactl_kube::token::{self, WorkerToken};
 use khactl_model::command::OperationKind;
-use khactl_model::manifests::{ObjectState, SetStatus};
+use khactl_model::manifests::{ObjectRef, ObjectState, ObjectStatus, SetStatus};
 use khactl_model::state::Key;
-use khactl_model::status::Problem;
 use khactl_pki::{CaName, CertFacts};
 use khactl_proto::v1;
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub(crate) async fn create(
         .to_hex();
     let stored = builtin::store(&member.cluster, actor, KUBEADM, &spec, 0).await;
     stored.map_err(|r| r.with_context(CREATE))?;
-    let kept = await_objects(member).await?;
+    let objects = await_objects(member).await?;
     // The leader's loop may lag behind a rotation that has just ended.
     let outdated = imported::update(member, &mut CurrentSpec::default()).await;
     let ca_pem = state
@@ -83,13 +83,16 @@ pub(crate) async fn create(
         "a worker token was created"
     );
 
-    let advisories = kept
+    let advisories = workloads::kept(KUBEADM, &objects)
         .into_iter()
         .chain(outdated.unwrap_or_default())
         .chain(health::node_restriction_dropped(&spec));
     let mut warnings: Vec<String> = advisories
         .map(|found| format!("{} ({}); {}", found.text, found.code, found.advice))
         .collect();
+    let (anonymous, needed): (Vec<_>, Vec<_>) =
+        absent_rules(&objects).partition(|rule| rule.name == ANONYMOUS_RULE);
+    warnings.extend(lacking_rules(&needed));
     let deadline = time::boot_ms() + SIGN_MS.min(request.ttl_ms);
     while !token.is_usable(&api).await {
         if time::boot_ms() >= deadline {
@@ -98,10 +101,11 @@ pub(crate) async fn create(
         }
         time::pause(POLL).await;
     }
-    let join_command = if spec.control_plane.rejects_anonymous() {
+    let join_command = if spec.control_plane.rejects_anonymous() || !anonymous.is_empty() {
         warnings.push(format!(
-            "with anonymous-auth=false a node cannot read cluster-info before it joins; put the field discovery_kubeconfig of \
-             `khactl -o json token create --role worker` into {DISCOVERY_FILE} on the node first"
+            "anonymous users cannot read cluster-info in this cluster; put the field \
+             discovery_kubeconfig of `khactl -o json token create --role worker` into \
+             {DISCOVERY_FILE} on the node first"
         ));
         format!(
             "kubeadm join --discovery-file {DISCOVERY_FILE} --tls-bootstrap-token {}",
@@ -120,8 +124,21 @@ pub(crate) async fn create(
     })
 }
 
-/// Waits until kubeadm's objects are applied. Returns an advisory about existing objects that khactl left unchanged.
-async fn await_objects(member: &Member) -> Result<Option<Problem>, AgentError> {
+/// A warning about rules that a worker needs, and that khactl does not create.
+fn lacking_rules(rules: &[&ObjectRef]) -> Option<String> {
+    let names: Vec<_> = rules.iter().map(ToString::to_string).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the imported cluster lacks {}; unless your own rules grant the same, a worker cannot \
+             join or renew its certificate. To create them, see \
+             docs/getting-started/migration.md#access-rules-for-workers",
+            names.join(", ")
+        )
+    })
+}
+
+/// Waits until kubeadm's objects are applied, and returns their states.
+async fn await_objects(member: &Member) -> Result<Vec<ObjectStatus>, AgentError> {
     let deadline = time::boot_ms() + APPLY_MS;
     loop {
         let listed = workloads::list(member, KUBEADM).await;
@@ -131,7 +148,7 @@ async fn await_objects(member: &Member) -> Result<Option<Problem>, AgentError> {
             Ok([set]) => {
                 let find = |state| set.objects.iter().find(|object| object.state == state);
                 let Some(open) = find(ObjectState::Failed).or(find(ObjectState::Pending)) else {
-                    return Ok(workloads::kept(KUBEADM, &set.objects));
+                    return Ok(set.objects.clone());
                 };
                 (
                     format!(

@@ -2,6 +2,7 @@
 
 use khactl_errors::codes;
 use khactl_kube::health;
+use khactl_kube::reconcile::is_join_rule;
 use khactl_model::manifests::{ManifestSet, ObjectState, ObjectStatus, RESERVED_PREFIX, SetStatus};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::status::{ClusterStatus, Problem};
@@ -261,7 +262,7 @@ fn paused(name: &str) -> Problem {
 pub(crate) fn kept(name: &str, objects: &[ObjectStatus]) -> Option<Problem> {
     let kept = objects
         .iter()
-        .filter(|object| object.state == ObjectState::Kept);
+        .filter(|it| it.state == ObjectState::Kept && !is_join_rule(name, &it.object));
     let kept: Vec<String> = kept.map(|status| status.object.to_string()).collect();
     (name.starts_with(RESERVED_PREFIX) && !kept.is_empty()).then(|| Problem {
         code: codes::OBJECT_NOT_OWNED.to_owned(),

@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 use super::{Inputs, RBAC, SYSTEM, binding, config_map, group, merge, readers, role, since, yaml};
 use crate::token::GROUP;
 
+/// The name of the Role and the RoleBinding that let anonymous users read `cluster-info`.
+pub const ANONYMOUS_RULE: &str = "kubeadm:bootstrap-signer-clusterinfo";
 const CSR_ROLES: &str = "system:certificates.k8s.io:certificatesigningrequests";
 
 pub(super) fn objects(inputs: &Inputs<'_>, version: KubernetesVersion) -> Vec<Value> {
@@ -54,7 +56,7 @@ pub(super) fn objects(inputs: &Inputs<'_>, version: KubernetesVersion) -> Vec<Va
     ];
     objects.extend(readers(
         "kube-public",
-        "kubeadm:bootstrap-signer-clusterinfo",
+        ANONYMOUS_RULE,
         "cluster-info",
         &anonymous,
     ));

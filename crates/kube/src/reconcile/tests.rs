@@ -1,3 +1,4 @@
+mod imported;
 mod published;
 
 use std::sync::{Arc, Mutex, MutexGuard};
