@@ -3,6 +3,7 @@
 //! The files cannot stay where they are: khactl's components do not run as root, and hosts that join later lack them.
 
 use khactl_model::component::ComponentName::{Etcd, KubeApiserver, KubeScheduler};
+use khactl_model::spec::ClusterSpec;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -115,16 +116,12 @@ impl<'a> Copies<'a> {
     fn copy(&mut self, data_dir: &str, file: &FileUse) -> Result<String, String> {
         let (component, original) = (file.component, self.pod.host_path(&file.path));
         // A copy of these would expire, or miss a rotation.
-        match (component, original.strip_prefix(DIRECTORY)) {
-            (KubeScheduler, Some("/scheduler.conf")) => {
-                return Ok(format!("{data_dir}/pki/{component}/kubeconfig"));
-            }
-            (KubeApiserver, Some("/pki/ca.crt"))
-                if file.flag == "kubelet-certificate-authority" =>
-            {
-                return Ok(format!("{data_dir}/pki/{component}/kubernetes-ca.crt"));
-            }
-            _ => {}
+        if component == KubeScheduler && original.strip_prefix(DIRECTORY) == Some("/scheduler.conf")
+        {
+            return Ok(format!("{data_dir}/pki/{component}/kubeconfig"));
+        }
+        if file.flag == ClusterSpec::KUBELET_CA && is_cluster_ca(self.source, &original) {
+            return Ok(format!("{data_dir}/pki/{component}/kubernetes-ca.crt"));
         }
         // The digest keeps files with the same name apart.
         let digest = sha256_hex(format!("{component} {original}").as_bytes());
@@ -179,6 +176,12 @@ impl<'a> Copies<'a> {
         draft.carried_files.extend(self.originals);
         draft.warnings.extend(self.warnings);
     }
+}
+
+/// Compares the content, because a site may name the CA through a link, or have a copy of it.
+fn is_cluster_ca(source: &dyn Source, path: &str) -> bool {
+    let usual = source.read(&format!("{DIRECTORY}/pki/ca.crt"));
+    matches!((source.read(path), usual), (Ok(named), Ok(usual)) if named.trim() == usual.trim())
 }
 
 fn rewrite(value: &mut Value, directory: &Path, moved: &BTreeMap<String, String>) {

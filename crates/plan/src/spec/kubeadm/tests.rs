@@ -227,6 +227,27 @@ fn files_are_copied_with_the_files_that_they_refer_to() {
 }
 
 #[test]
+fn kubelets_are_verified_by_the_rotated_file_if_the_flag_has_the_cluster_ca() {
+    for (content, follows) in [
+        ("CA\n", true),
+        ("another\n", false),
+        ("CA\nanother\n", false),
+    ] {
+        let files = host(
+            "--kubelet-certificate-authority=/mnt/ssl/ca.crt",
+            &[
+                ("/etc/kubernetes/pki/ca.crt", "CA\n"),
+                ("/srv/ssl/ca.crt", content),
+            ],
+        );
+        let draft = complete(&files, "").unwrap();
+        let path = &draft.flag(KubeApiserver, ClusterSpec::KUBELET_CA)[0];
+        let is_rotated = path == "/data/pki/kube-apiserver/kubernetes-ca.crt";
+        assert_eq!(is_rotated, follows, "{path}");
+    }
+}
+
+#[test]
 fn a_generated_spec_has_the_endpoint_and_the_networks() {
     let files = host(
         "--secure-port=6444 --service-cluster-ip-range=10.32.0.0/16 --tls-cert-file=/c",
