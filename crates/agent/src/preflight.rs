@@ -11,6 +11,7 @@ pub(crate) mod flags;
 mod gate;
 pub(crate) mod health_check;
 mod host;
+pub(crate) mod kubelets;
 pub(crate) mod node;
 mod options;
 mod paths;

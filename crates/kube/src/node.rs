@@ -38,6 +38,19 @@ pub(crate) struct Status {
     pub(crate) node_info: NodeInfo,
     pub(crate) addresses: Vec<Address>,
     pub(crate) conditions: Vec<Condition>,
+    daemon_endpoints: DaemonEndpoints,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct DaemonEndpoints {
+    kubelet_endpoint: Endpoint,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Endpoint {
+    port: i64,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -51,6 +64,7 @@ pub(crate) struct NodeInfo {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Address {
+    r#type: String,
     pub(crate) address: String,
 }
 
@@ -103,6 +117,16 @@ impl Node {
 
     pub fn has_address(&self, address: IpAddr) -> bool {
         self.claims().any(|claim| claim.parse() == Ok(address))
+    }
+
+    /// Where an API server with these comma-separated address types connects to the kubelet.
+    /// `None` for a lost Node, whose address may be another machine's by now.
+    pub fn kubelet_endpoint(&self, types: &str) -> Option<(&str, u16)> {
+        let port = u16::try_from(self.status.daemon_endpoints.kubelet_endpoint.port).ok()?;
+        let addresses = &self.status.addresses;
+        let of_type = |wanted: &str| addresses.iter().find(|entry| entry.r#type == wanted);
+        let entry = types.split(',').find_map(of_type)?;
+        (port != 0 && self.ready() != Some("Unknown")).then_some((&entry.address, port))
     }
 
     pub(crate) fn is_ready(&self) -> bool {

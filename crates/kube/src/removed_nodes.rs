@@ -24,8 +24,9 @@ const NAMES_MAX: usize = 1_000;
 /// When each name was removed, in seconds since the Unix epoch.
 pub type Removals = BTreeMap<String, i64>;
 
-/// Adds `removed` and the caller's `copy` to the policy, corrects it, and returns its list. `is_recorded` tells whether khactl
-/// runs a node of that name again. The `unfenced` hosts still have their Nodes.
+/// Adds `removed` and the caller's `copy` to the policy, corrects it, and returns its list.
+/// `is_recorded` tells whether khactl runs a node of that name again.
+/// The `unfenced` hosts still have their Nodes.
 pub async fn update(
     api: &Api,
     removed: &BTreeSet<&str>,

@@ -6,6 +6,7 @@ pub(crate) mod change;
 pub mod defaults;
 pub mod encryption;
 pub mod features;
+pub(crate) mod implied_args;
 pub mod kubeadm;
 pub(crate) mod oidc;
 pub mod overrides;

@@ -12,6 +12,17 @@ const SNAPSHOT: &str = "/etc/kubernetes.db";
 const GATE: &str = "/etc/khactl/gate";
 /// Where an import puts the encryption configuration.
 const ENCRYPTION: &str = "/etc/khactl/encryption.yaml";
+/// The site has deleted these before the import.
+const DELETED_RULES: [[&str; 2]; 2] = [
+    [
+        "kube-public",
+        "rolebinding/kubeadm:bootstrap-signer-clusterinfo",
+    ],
+    [
+        "default",
+        "clusterrolebinding/kubeadm:node-autoapprove-bootstrap",
+    ],
+];
 
 #[test]
 fn conda_a_kubeadm_cluster_is_imported_and_keeps_its_credentials() {
@@ -22,6 +33,9 @@ fn conda_a_kubeadm_cluster_is_imported_and_keeps_its_credentials() {
     let token = cluster.create_shop();
     let revision = cluster.revision();
     let mut spec = dry_run(&cluster);
+    for [namespace, rule] in DELETED_RULES {
+        cluster.kubectl(&["-n", namespace, "delete", rule]).ok();
+    }
     kubeadm.retire(DIRECTORY, SNAPSHOT);
 
     cluster.step("the kubeadm cluster is imported");
@@ -66,6 +80,8 @@ fn conda_a_kubeadm_cluster_is_imported_and_keeps_its_credentials() {
          --certificate-authority {DIRECTORY}/pki/ca.crt --token static-token auth whoami"
     );
     assert!(cluster.sh("cp1", &whoami).contains("static-user"));
+    deleted_rules_stay_deleted(&cluster);
+    verification_is_refused_for_a_kubelet_of_another_ca(&cluster);
 
     the_archive_of_another_cluster_is_refused(&cluster, &archive("other"));
     if tier() > Tier::Quick {
@@ -79,7 +95,45 @@ fn conda_a_kubeadm_cluster_is_imported_and_keeps_its_credentials() {
         cluster.assert_shop(&token);
         let newer = cluster.kubectl(&["get", "configmap/after-the-backup"]);
         assert!(newer.stderr.contains("NotFound"), "{newer}");
+        deleted_rules_stay_deleted(&cluster);
     }
+}
+
+fn deleted_rules_stay_deleted(cluster: &Cluster) {
+    let created = cluster.khactl_json("cp1", &["token", "create", "--role", "worker"]);
+    let printed = created.to_string();
+    assert!(
+        printed.contains("kubeadm join --discovery-file")
+            && printed.contains("ClusterRoleBinding kubeadm:node-autoapprove-bootstrap"),
+        "{}",
+        created["warnings"]
+    );
+    for [namespace, rule] in DELETED_RULES {
+        let found = cluster.kubectl(&["-n", namespace, "get", rule]);
+        assert!(found.stderr.contains("NotFound"), "{found}");
+    }
+}
+
+/// etcd, which has its own CA, stands in for the kubelet.
+fn verification_is_refused_for_a_kubelet_of_another_ca(cluster: &Cluster) {
+    let address = cluster.host("cp1").address().to_string();
+    cluster.create(&json!({
+        "apiVersion": "v1", "kind": "Node", "metadata": {"name": "self-signed"},
+        "status": {
+            "addresses": [{"type": "InternalIP", "address": address}],
+            "daemonEndpoints": {"kubeletEndpoint": {"Port": 2379}},
+        },
+    }));
+    let shown = cluster.sh("cp1", "khactl config show");
+    let mut spec: Value = serde_saphyr::from_str(&shown).expect("YAML");
+    spec["spec"]["security"]["verifyKubelets"] = true.into();
+    let file = "/etc/khactl/verifying.yaml";
+    cluster.write("cp1", file, &spec.to_string());
+    let refusal = cluster
+        .khactl("cp1", &["config", "apply", "-f", file])
+        .refused_with("KHA3218");
+    assert!(refusal.wrong.contains("self-signed, whose"), "{refusal:?}");
+    cluster.kubectl(&["delete", "node/self-signed"]).ok();
 }
 
 /// Returns the printed spec.

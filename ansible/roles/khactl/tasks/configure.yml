@@ -19,7 +19,8 @@
   ansible.builtin.assert:
     # Check mode has not installed a new node bundle (KHA4000), or copied the files of a registry (KHA4800).
     that: khactl_difference.rc == 0 or ansible_check_mode and khactl_nodes_enabled | bool and khactl_difference.stderr is search('KHA4000|KHA4800')
-    fail_msg: "{{ khactl_difference.stderr_lines | default([khactl_difference.msg | default('')], true) }}"
+    fail_msg: "{{ khactl_difference.stderr_lines
+      | default([khactl_difference.msg | default('')], true) }}"
     quiet: true
   when: khactl_difference is not skipped
 
@@ -66,6 +67,7 @@
 - name: Show why the spec was not applied
   ansible.builtin.assert:
     that: khactl_applied.rc | default(1) == 0
-    fail_msg: "{{ khactl_applied.stderr_lines | default([khactl_applied.msg | default('')], true) }}"
+    fail_msg: "{{ khactl_applied.stderr_lines
+      | default([khactl_applied.msg | default('')], true) }}"
     quiet: true
   when: khactl_applied is not skipped

@@ -161,6 +161,9 @@ pub(crate) async fn apply(
         Box::pin(super::pools::check_change(CONTEXT, &state, &present, &next)).await?;
         refuse_second_network(member, &present, &next).await?;
         health_check::validate_change(CONTEXT, &member.cluster, &state, &present, &next).await?;
+        let kubelets =
+            crate::preflight::kubelets::check_change(CONTEXT, member, &state, &present, &next);
+        notes.extend(Box::pin(kubelets).await?);
         if !request.skip_registry_check {
             let check = crate::node_files::pull_check::run(
                 CONTEXT,

@@ -156,7 +156,7 @@ sections! {
             "[Make the host a node](getting-started/workers.md#api-servers-must-reach-pods), or check its kubelet.";
         NODE_RESTRICTION_DROPPED = "KHA3211",
             "Advisory: `enable-admission-plugins` in `extraArgs` drops `NodeRestriction`.",
-            "Add `NodeRestriction` to the list.";
+            "Add `NodeRestriction` to the list, or run `khactl config defaults`.";
         NO_ADDONS = "KHA3212",
             "Advisory: the spec has no `addons`.",
             "Add the [add-ons](getting-started/workers.md#add-ons), with `enabled: false` if you install them yourself.";
@@ -173,6 +173,11 @@ sections! {
         OIDC_ISSUER_UNREACHABLE = "KHA3229",
             "A host cannot get the signing keys of an OIDC issuer.",
             "Check the [provider](operating/oidc.md#when-the-issuer-is-unreachable), and its `issuer` and `ca` in the spec.";
+        KUBELET_NOT_VERIFIED = "KHA3218",
+            "The API servers cannot verify a kubelet's certificate, or could not after a change of \
+             the spec. `kubectl logs` and `exec` fail on such a node.",
+            "[Replace the certificate](getting-started/workers.md#verification), or set \
+             `security.verifyKubelets` to `false`.";
         JOIN_OBJECT_OUTDATED = "KHA3219",
             "khactl cannot update the CA, endpoint or version in an imported `cluster-info` or `kubeadm-config`, so workers may fail to join.",
             "Correct the ConfigMap's YAML, recreate it without `immutable`, or exempt it from the admission policy that rejects the update.";

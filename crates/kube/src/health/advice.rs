@@ -91,16 +91,17 @@ pub async fn ignored_policies(
     )])
 }
 
-/// `extraArgs` replaces khactl's list of admission plug-ins instead of adding to it.
+/// Without `security.nodeRestriction`, the list of admission plug-ins in `extraArgs` replaces
+/// khactl's.
 pub fn node_restriction_dropped(spec: &ClusterSpec) -> Option<Problem> {
     let arguments = &spec.control_plane.api_server.extra_args;
     let plugins = arguments.get("enable-admission-plugins")?;
     let kept = plugins
         .split(',')
         .any(|plugin| plugin.trim() == "NodeRestriction");
-    (!kept).then(|| {
+    (!kept && spec.security.node_restriction.is_none()).then(|| {
         let text = "enable-admission-plugins in apiServer.extraArgs drops NodeRestriction, so any kubelet can modify other Nodes and their Pods";
-        let advice = "add NodeRestriction to that list with `khactl config edit`";
+        let advice = "add NodeRestriction to that list, or run `khactl config defaults`";
         problem(codes::NODE_RESTRICTION_DROPPED, "", text.to_owned(), advice.to_owned())
     })
 }

@@ -144,6 +144,8 @@ fn a_spec_that_drops_node_restriction_or_lacks_addons_gets_an_advisory() {
         None
     );
     assert_eq!(node_restriction_dropped(&spec("v1.34.3", "", "")), None);
+    let new = plugins("AlwaysPullImages").for_new_cluster();
+    assert_eq!(node_restriction_dropped(&new), None);
     assert!(no_addons(&spec("v1.34.3", "", "")).is_some());
     assert_eq!(
         no_addons(&spec("v1.34.3", "", "addons: {coredns: {enabled: false}}")),

@@ -134,18 +134,6 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         field: field!(security.node_restriction = true),
     },
     SafeDefault {
-        name: "verifyKubelets",
-        section: "spec.security",
-        effect: "The API servers verify the kubelets' certificates",
-        cost: RESTARTS_API_SERVERS,
-        is_security: true,
-        fits: is_managed,
-        is_needless: |spec| {
-            spec.nodes.is_none() || api_server_has(spec, "kubelet-certificate-authority")
-        },
-        field: field!(security.verify_kubelets = true),
-    },
-    SafeDefault {
         name: "podSecurity",
         section: "spec.security",
         effect: "Pod Security enforces baseline outside kube-system",
@@ -196,6 +184,19 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
             choice: |spec| Some(spec.control_plane.etcd.compare_every_s? > 0),
             ..field!(control_plane.etcd.compare_every_s = 4 * 3_600)
         },
+    },
+    // The last routine one, because a kubelet with its own certificate makes it fail.
+    SafeDefault {
+        name: "verifyKubelets",
+        section: "spec.security",
+        effect: "The API servers verify the kubelets' certificates",
+        cost: RESTARTS_API_SERVERS,
+        is_security: true,
+        fits: is_managed,
+        is_needless: |spec| {
+            api_server_has(spec, ClusterSpec::KUBELET_CA) || spec.other_kubelet_signer().is_some()
+        },
+        field: field!(security.verify_kubelets = true),
     },
     SafeDefault {
         name: "encryptSecrets",
@@ -348,7 +349,9 @@ impl SafeDefault {
 
 /// Gives each absent field its safe value.
 pub(super) fn set_all(spec: &mut ClusterSpec) {
-    set_where(spec, |_| true);
+    // Verification would break `kubectl logs` for kubelets with other certificates.
+    let signs_all = spec.other_kubelet_signer().is_none();
+    set_where(spec, |it| signs_all || it.name != "verifyKubelets");
 }
 
 /// The same for the fields that only a spec with nodes has, and that `active` could not have.

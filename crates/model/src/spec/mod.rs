@@ -30,6 +30,7 @@ mod files;
 mod host_check;
 mod ineffective;
 mod kubelet_args;
+mod kubelet_signer;
 mod leader_election;
 mod limits;
 mod mapping;

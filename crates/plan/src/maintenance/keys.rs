@@ -18,7 +18,7 @@ const OVERRIDES: [(Key, &str); 8] = [
     (Key::Kubernetes, "client-ca-file"),
     (Key::Kubernetes, "root-ca-file"),
     (Key::Kubernetes, "cluster-signing-cert-file"),
-    (Key::Kubernetes, "kubelet-certificate-authority"),
+    (Key::Kubernetes, ClusterSpec::KUBELET_CA),
     (Key::FrontProxy, "requestheader-client-ca-file"),
     (Key::ServiceAccount, "service-account-key-file"),
     (Key::ServiceAccount, "service-account-signing-"),
@@ -67,7 +67,8 @@ pub fn obstacles(spec: &ClusterSpec, keys: &[Key]) -> Vec<String> {
     found
 }
 
-fn is_khactls(component: ComponentName, path: &str) -> bool {
+/// Whether a flag's path is a file in which khad rotates a key of this component.
+pub fn is_khactls(component: ComponentName, path: &str) -> bool {
     // That file never holds both CAs, because the component also signs with it.
     let signs = component == KubeControllerManager && path.ends_with("/kubernetes-ca.crt");
     !signs

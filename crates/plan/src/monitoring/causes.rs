@@ -83,7 +83,9 @@ fn layer(problem: &Problem) -> Layer {
         | codes::RESTART_PENDING
         | codes::LOOPBACK_EXPIRES => Layer::Overdue,
         codes::EVEN_HOSTS | codes::NODE_STATUS_REDUNDANCY => Layer::Redundancy,
-        codes::NODE_UNDER_PRESSURE | codes::NODE_STATUS_NOT_READY => Layer::Node,
+        codes::NODE_UNDER_PRESSURE | codes::NODE_STATUS_NOT_READY | codes::KUBELET_NOT_VERIFIED => {
+            Layer::Node
+        }
         code if super::nodes::is_node_code(code) => Layer::NodeAgent,
         _ => match problem.subject.as_str() {
             "etcd" => Layer::Etcd,

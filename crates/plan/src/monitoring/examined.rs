@@ -66,6 +66,7 @@ impl Examined {
                 self.loops.contains("survey")
             }
             codes::SERVING_CERTIFICATE_NOT_APPROVED => self.loops.contains("serving"),
+            codes::KUBELET_NOT_VERIFIED => self.loops.contains("kubelets"),
             codes::SERVICE_ADDRESS_NOT_PUBLISHED => self.loops.contains("services"),
             codes::SERVICE_CLAIMS_VIP | codes::RESERVED_PORT_TAKEN => self.loops.contains("ports"),
             codes::TASK_FAILING | codes::OBJECT_UNREADABLE => after(TASKS_MS),

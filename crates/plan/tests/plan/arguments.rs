@@ -212,3 +212,102 @@ fn references_in_configuration_files_are_resolved_as_kubernetes_does() {
         assert_eq!(references(flag, content), expected, "{flag}");
     }
 }
+
+/// The arguments of a component, with these fields in `controlPlane` and in `security`.
+fn arguments_with(name: ComponentName, control_plane: &str, security: &str) -> Vec<String> {
+    let text = format!(
+        "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  \
+         vip: {{addresses: [10.77.0.100/24]}}\n  security: {{{security}}}\n  \
+         controlPlane: {{kubernetesVersion: v1.34.1, bundle: /opt/b, {control_plane}}}\n"
+    );
+    let mut processes = processes(FakeCluster::new(parse(&text))).into_iter();
+    processes.find(|it| it.name == name).unwrap().args
+}
+
+fn values<'a>(arguments: &'a [String], flag: &str) -> Vec<&'a str> {
+    let prefix = format!("--{flag}=");
+    let values = arguments.iter().filter_map(|it| it.strip_prefix(&prefix));
+    values.collect()
+}
+
+#[test]
+fn node_restriction_stays_on_unless_it_is_disabled_by_name() {
+    let (on, added) = ("nodeRestriction: true", "enable-admission-plugins: A");
+    let disabled = "disable-admission-plugins: 'B,NodeRestriction'";
+    for (security, flags, expected) in [
+        ("", added, "A"),
+        ("nodeRestriction: false", added, "A"),
+        (on, "", "NodeRestriction"),
+        (on, added, "A,NodeRestriction"),
+        (
+            on,
+            "enable-admission-plugins: [A, B]",
+            "A,B,NodeRestriction",
+        ),
+        (on, "enable-admission-plugins: ''", "NodeRestriction"),
+        (
+            on,
+            "enable-admission-plugins: 'NodeRestriction,A'",
+            "NodeRestriction,A",
+        ),
+        (on, "disable-admission-plugins: B", "NodeRestriction"),
+        (on, disabled, ""),
+        (on, &format!("{added}, {disabled}"), "A"),
+    ] {
+        let section = format!("apiServer: {{extraArgs: {{{flags}}}}}");
+        let arguments = arguments_with(ComponentName::KubeApiserver, &section, security);
+        let found = values(&arguments, "enable-admission-plugins");
+        assert_eq!(found, [expected], "{security} {flags}");
+    }
+}
+
+#[test]
+fn kubelets_are_verified_by_the_file_that_a_rotation_updates() {
+    let (name, flag) = (
+        ComponentName::KubeApiserver,
+        "kubelet-certificate-authority",
+    );
+    let ours = arguments_with(name, "", "verifyKubelets: true");
+    assert_eq!(values(&ours, flag), values(&ours, "client-ca-file"));
+    let section = format!("apiServer: {{extraArgs: {{{flag}: /etc/ca}}}}");
+    let theirs = arguments_with(name, &section, "verifyKubelets: true");
+    assert_eq!(values(&theirs, flag), ["/etc/ca"]);
+    assert!(values(&arguments_with(name, "", "verifyKubelets: false"), flag).is_empty());
+}
+
+#[test]
+fn the_recommended_flags_give_the_command_lines_that_extra_args_gave() {
+    let (on, manager) = (
+        "recommendedFlags: true",
+        ComponentName::KubeControllerManager,
+    );
+    let written = "apiServer: {extraArgs: {goaway-chance: '0.001'}}, \
+                   controllerManager: {extraArgs: {kube-api-qps: '200', kube-api-burst: '300'}}";
+    for name in [ComponentName::KubeApiserver, manager] {
+        let expected = arguments_with(name, written, "");
+        assert_eq!(arguments_with(name, on, ""), expected);
+        assert_eq!(
+            arguments_with(name, &format!("{on}, {written}"), ""),
+            expected
+        );
+    }
+    for (flag, given, expected) in [
+        ("kube-api-qps", "50", "50"),
+        (
+            "controllers",
+            "*,bootstrapsigner,-ttl",
+            "*,bootstrapsigner,-ttl,tokencleaner",
+        ),
+        (
+            "controllers",
+            "bootstrapsigner,-tokencleaner",
+            "bootstrapsigner,-tokencleaner",
+        ),
+    ] {
+        let section = format!("{on}, controllerManager: {{extraArgs: {{{flag}: '{given}'}}}}");
+        assert_eq!(
+            values(&arguments_with(manager, &section, ""), flag),
+            [expected]
+        );
+    }
+}

@@ -66,22 +66,26 @@ pub(super) fn rotate_cas(cluster: &Cluster) {
             &format!("-n kube-system rollout status --timeout=10s {client}"),
         );
     }
+    await_kubelets(cluster, &ALL);
     khactl(cluster, "certs continue").ok();
     cluster.client_kubeconfig("cp1");
+    await_kubelets(cluster, &ALL);
     khactl(cluster, "certs continue --drop").ok();
     await_no_operation(cluster);
     for node in ALL {
         let now = trusted(node);
         let mut old = before.split("-----").filter(|part| part.len() > 100);
         assert!(!old.any(|ca| now.contains(ca)), "{node} trusts an old CA");
-        // This needs the kubelet's serving certificate, and its client certificate to authorize the request.
-        assert_eq!(
-            kubectl(
-                cluster,
-                &format!("get --raw /api/v1/nodes/{node}/proxy/healthz")
-            ),
-            "ok"
-        );
+    }
+    await_kubelets(cluster, &ALL);
+}
+
+/// The request needs the kubelet's serving certificate, which the API server verifies, and its
+/// client certificate to authorize the request.
+fn await_kubelets(cluster: &Cluster, nodes: &[&str]) {
+    for node in nodes {
+        let request = format!("get --raw /api/v1/nodes/{node}/proxy/healthz");
+        assert_eq!(kubectl(cluster, &request), "ok");
     }
 }
 
@@ -130,6 +134,7 @@ pub(super) fn nodes_follow_a_restore_on_a_clean_host(cluster: &Cluster) {
         .khactl("cp2", &["backup", "restore", &archive, "--yes"])
         .ok();
     cluster.await_nodes(&NODES);
+    await_kubelets(cluster, &NODES);
     network::await_webhook(cluster, "cp2");
     kubectl(cluster, "scale deployment/web --replicas=3");
     until("the nodes start a new Pod", LONG, || {

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use khactl_lab::VIP;
-use khactl_tests::Cluster;
+use khactl_tests::{Cluster, SOON};
 use serde_json::{Value, json};
 
 use super::{condition, list};
@@ -57,6 +57,24 @@ pub(crate) fn of_clients_are_renewed(cluster: &Cluster) {
     request(cluster, "w1", CLIENT, "client auth", &[]);
     cluster.await_object("the renewal is issued", &["csr", "w1"], is_issued);
     cluster.step("a kubelet's client certificate is renewed");
+}
+
+pub(crate) fn a_self_signed_one_is_refused_and_reported(cluster: &Cluster, worker: &str) {
+    let requests_certificate = |value: bool| {
+        let edit = format!("s/^serverTLSBootstrap: .*/serverTLSBootstrap: {value}/");
+        let script =
+            format!("sed -i '{edit}' /var/lib/kubelet/config.yaml; systemctl restart kubelet");
+        cluster.sh(worker, &script);
+    };
+    let path = format!("/api/v1/nodes/{worker}/proxy/healthz");
+    requests_certificate(false);
+    cluster.await_problem_about("KHA3218", worker);
+    let refused = cluster.kubectl(&["get", "--raw", &path]);
+    assert!(refused.stderr.contains("x509"), "{refused}");
+    requests_certificate(true);
+    cluster.kubectl_until(&["get", "--raw", &path], SOON);
+    cluster.await_no_problem("KHA3218");
+    cluster.step("a self-signed kubelet is reported until it has a certificate of the cluster CA");
 }
 
 fn is_issued(request: &Value) -> bool {

@@ -70,6 +70,7 @@ fn workloads_run_on_workers_and_survive_lost_hosts() {
     drift.await_repair_that_keeps_the_replicas(&cluster);
     if by_tier(false, true, true) {
         failures::nodes_return(&cluster, &lost);
+        certificates::a_self_signed_one_is_refused_and_reported(&cluster, "w1");
         dns::rollout_and_drain_finish_on_two_nodes_and_on_one(&cluster);
     }
 }

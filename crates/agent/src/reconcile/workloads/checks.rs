@@ -13,6 +13,7 @@ use khactl_model::status::Problem;
 use std::time::Duration;
 
 use crate::pki::api_client::api;
+use crate::preflight::kubelets;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
 use crate::time;
@@ -86,7 +87,7 @@ pub(super) async fn approve_certificates(member: &Member) {
 pub(super) async fn survey(member: &Member) {
     let (mut debounce, mut current) = (Debounce::default(), CurrentSpec::default());
     let (mut rollouts, mut stuck) = (Rollouts::default(), Debounce::default());
-    let mut unmounted = Debounce::default();
+    let (mut unmounted, mut unverified) = (Debounce::default(), Debounce::default());
     let mut storage_due_ms = 0;
     let (mut interval, log) = (survey_interval(0), &member.task_log);
     loop {
@@ -114,6 +115,8 @@ pub(super) async fn survey(member: &Member) {
         let Some(spec) = current.of(&state) else {
             continue;
         };
+        let findings = Box::pin(kubelets::problems(&spec, &state, &nodes)).await;
+        publish(member, "kubelets", unverified.confirm(findings));
         let level = state.feature_level;
         if time::boot_ms() >= storage_due_ms
             && let Some(advisories) = log.note(

@@ -106,7 +106,8 @@ fn refused(pod: &Pod, error: ApiError) -> Fault {
 
 fn fault(pod: &Pod, cause: &str) -> Fault {
     let advice = if cause.contains("x509") || cause.contains("tls:") {
-        "the kubelet lacks a valid serving certificate; look for a pending request with `kubectl get csr`"
+        "the kubelet lacks a valid serving certificate; `khactl status` shows why, and \
+         `kubectl get csr` a pending request"
     } else if cause.contains("forbidden") || cause.contains("denied") {
         "allow this user pods/log and pods/exec, in RBAC and in admission policies"
     } else {

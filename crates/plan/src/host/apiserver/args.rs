@@ -2,9 +2,11 @@
 //! a host that joins must not restart the others' apiservers.
 
 use khactl_model::component::ComponentName;
+use khactl_model::spec::ClusterSpec;
 
 use crate::host::cx::Cx;
 use crate::host::flags::Flags;
+use crate::spec::implied_args;
 
 /// How long a stopping API server fails readiness before it closes connections: the default detection time of the balancers. It is not
 /// derived from `balancer.health`, which applies to all hosts at once, because changing that would then restart every API server.
@@ -63,7 +65,7 @@ pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
         )
         .set(
             "kubelet-preferred-address-types",
-            "InternalIP,ExternalIP,Hostname",
+            ClusterSpec::KUBELET_ADDRESS_TYPES,
         )
         .set(
             "proxy-client-cert-file",
@@ -127,7 +129,12 @@ pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
             flags.unset(ours);
         }
     }
-    let mut extra_args = spec.api_server_args();
+    let mut extra_args = implied_args::of(spec, ComponentName::KubeApiserver);
+    if spec.verifies_kubelets() {
+        // During a rotation this file has both CAs, and each phase restarts the API server.
+        let trusted = format!("{pki}/kubernetes-ca.crt");
+        extra_args.set(ClusterSpec::KUBELET_CA, vec![trusted]);
+    }
     if let Some(path) = crate::host::pki::read_keys::path(spec, cx.state, cx.paths) {
         extra_args.set(crate::spec::encryption::FLAG, vec![path]);
     }

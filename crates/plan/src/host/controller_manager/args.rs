@@ -4,6 +4,7 @@ use khactl_model::component::ComponentName;
 
 use crate::host::cx::Cx;
 use crate::host::flags::Flags;
+use crate::spec::implied_args;
 
 /// The arguments of this host's controller-manager.
 pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
@@ -54,5 +55,8 @@ pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
     if cx.kubernetes(ComponentName::KubeControllerManager).minor < 24 {
         flags.set("port", "0");
     }
-    flags.over(&cx.spec.control_plane.controller_manager.extra_args)
+    flags.over(&implied_args::of(
+        cx.spec,
+        ComponentName::KubeControllerManager,
+    ))
 }

@@ -4,8 +4,8 @@ use khactl_model::component::ComponentName;
 use khactl_model::spec::{ClusterSpec, ComponentSpec, Mode, ValidSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::spec::encryption;
 use crate::spec::spec_files::{digests, fingerprint};
+use crate::spec::{encryption, implied_args};
 
 /// Prefixes of the kube-apiserver flags that, besides encryption, decide what is stored, where, or in which form. An API server with
 /// their earlier values may be unable to read what was written since, or may drop fields of it.
@@ -26,12 +26,15 @@ type Restarts = fn(&ValidSpec, &ValidSpec, ComponentName) -> bool;
 
 /// The fields that are rolled out one host at a time. A field in this table can be changed, restarts components and is rolled back.
 #[rustfmt::skip]
-const ROLLED_OUT: [(&str, Restarts); 17] = [
+const ROLLED_OUT: [(&str, Restarts); 20] = [
     ("spec.authentication", files),
     ("spec.files", files),
     ("spec.security.audit", security),
     ("spec.security.profiling", security),
     ("spec.security.controllerCertificates", security),
+    ("spec.security.nodeRestriction", arguments),
+    ("spec.security.verifyKubelets", verification),
+    ("spec.controlPlane.recommendedFlags", arguments),
     ("spec.controlPlane.apiServer.extraArgs", arguments),
     ("spec.controlPlane.apiServer.extraEnv", environment),
     ("spec.controlPlane.controllerManager.extraArgs", arguments),
@@ -59,10 +62,11 @@ fn security(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
 }
 
 fn arguments(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
-    match name {
-        ComponentName::KubeApiserver => one.api_server_args() != other.api_server_args(),
-        _ => one.control_plane.extra_args(name) != other.control_plane.extra_args(name),
-    }
+    implied_args::of(one, name) != implied_args::of(other, name)
+}
+
+fn verification(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
+    name == ComponentName::KubeApiserver && one.verifies_kubelets() != other.verifies_kubelets()
 }
 
 fn environment(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
@@ -168,6 +172,11 @@ mod tests {
             "controlPlane": {"kubernetesVersion": "v1.34.3", "bundle": "/opt/bundle"},
         }});
         for path in rolled_out() {
+            let mut base = base.clone();
+            if path.ends_with("nodeRestriction") {
+                base["spec"]["controlPlane"]["apiServer"]["extraArgs"] =
+                    json!({"enable-admission-plugins": "AlwaysPullImages"});
+            }
             let mut tree = base.clone();
             *path.split('.').fold(&mut tree, |tree, key| &mut tree[key]) = match path
                 .rsplit('.')
@@ -179,6 +188,7 @@ mod tests {
                 }
                 "files" => json!({"policy": {"content": "a"}}),
                 "audit" | "controllerCertificates" => json!(true),
+                "nodeRestriction" | "verifyKubelets" | "recommendedFlags" => json!(true),
                 "profiling" => json!(false),
                 "extraArgs" => json!({"log-flush-frequency": "3s"}),
                 "extraEnv" => json!({"GOGC": "50"}),
@@ -199,7 +209,7 @@ mod tests {
                 restarted_components(&before, &after).len(),
                 if path.ends_with("profiling") {
                     3
-                } else if path.ends_with("Certificates") {
+                } else if path.ends_with("Certificates") || path.ends_with("Flags") {
                     2
                 } else {
                     1

@@ -1,7 +1,7 @@
 //! What becomes of each flag. A flag that no rule names goes into `extraArgs`.
 
 use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver};
-use khactl_model::spec::{EtcdProfile, ValidSpec};
+use khactl_model::spec::{ClusterSpec, EtcdProfile, ValidSpec};
 
 use super::Outcome::{Carried, Replaced};
 use super::draft::{Decision, Draft, OVERRIDDEN, set_flag};
@@ -101,7 +101,7 @@ fn default_value(spec: &ValidSpec, component: ComponentName, name: &str) -> Opti
         "enable-admission-plugins" => "NodeRestriction",
         "feature-gates" if component == Etcd => "InitialCorruptCheck=true",
         "insecure-port" | "port" => "0",
-        "kubelet-preferred-address-types" => "InternalIP,ExternalIP,Hostname",
+        "kubelet-preferred-address-types" => ClusterSpec::KUBELET_ADDRESS_TYPES,
         "listen-metrics-urls" => "http://127.0.0.1:2381",
         "requestheader-allowed-names" => PROXY_CLIENT,
         "requestheader-extra-headers-prefix" => "X-Remote-Extra-",
