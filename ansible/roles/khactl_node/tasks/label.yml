@@ -1,13 +1,9 @@
 ---
-# A kubelet may not give itself this label. The administrator's credentials stay on the host, on a tmpfs.
+# A kubelet may not give itself this label. The administrator's credentials stay on the host.
 - name: Set the control-plane label
   khactl.cluster.sh:
     cmd: |
-      set -e
-      export KUBECONFIG="$(mktemp /run/khactl-label.XXXXXX)"
-      trap 'rm -f "$KUBECONFIG"' EXIT
-      khactl kubeconfig >"$KUBECONFIG"
-      kubectl --cache-dir= --request-timeout=30s label node {{ khactl_host_name | quote }} {{ khactl_node_role_label }}= --overwrite \
+      khactl kubectl --cache-dir= --request-timeout=30s label node {{ khactl_host_name | quote }} {{ khactl_node_role_label }}= --overwrite \
         {{ '--dry-run=server' if ansible_check_mode else '' }}
   register: khactl_node_label
   changed_when: "'not labeled' not in khactl_node_label.stdout | default('')"

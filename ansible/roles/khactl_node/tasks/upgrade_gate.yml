@@ -59,18 +59,3 @@
       ', or upgrade the control plane first with `khactl upgrade apply`'
       if khactl_kubernetes_version[1:] is version(khactl_node_cluster.kubernetes_version[1:], '>') else '' }}
     quiet: true
-
-- name: Read the active spec
-  khactl.cluster.sh:
-    cmd: khactl config show 2>/dev/null
-  delegate_to: "{{ khactl_node_api_host }}"
-  register: khactl_node_spec
-  changed_when: false
-  check_mode: false
-  run_once: true
-  # spec.files can hold keys.
-  no_log: true
-
-- name: Record the bundle that provides kubectl
-  ansible.builtin.set_fact:
-    khactl_node_cluster_bundle: "{{ (khactl_node_spec.stdout | from_yaml).spec.controlPlane.bundle }}"

@@ -19,15 +19,10 @@ khactl_node_renewing: "{{ ansible_play_hosts | map('extract', hostvars, 'khactl_
 khactl_node_staging: /usr/local/bin/.khactl-upgrade
 # Marks a Node whose upgrade is unfinished. The value is `cordoned` if the playbook cordoned the Node, and otherwise `started`.
 khactl_node_annotation: khactl.io/node-upgrade
-# The start of a script that runs kubectl on khactl_node_api_host. The administrator's credentials stay on that host, on a tmpfs.
+# The start of a script that runs kubectl on khactl_node_api_host. The administrator's credentials stay on that host.
 khactl_node_kubectl: |
   set -e
-  PATH="$PATH":{{ khactl_node_cluster_bundle | quote }}
-  KUBECONFIG="$(mktemp /run/khactl-kubectl.XXXXXX)"
-  export KUBECONFIG
-  trap 'rm -f "$KUBECONFIG"' EXIT
-  khactl kubeconfig >"$KUBECONFIG"
-  kubectl() { command kubectl --cache-dir= --request-timeout=30s "$@"; }
+  kubectl() { khactl kubectl --cache-dir= --request-timeout=30s "$@"; }
   node={{ khactl_host_name | quote }}
 khactl_node_query_fields:
   - node
