@@ -61,6 +61,7 @@ impl Cluster {
                 &STANDARD.encode(fs::read(file(CLIENT, "tls.crt")).expect("a certificate")),
             );
         }
+        self.allow_privileged_pods();
         self.kubectl_until(&["delete", "pods", "--selector=app=extension"], SOON);
         for node in [first, second] {
             for name in ["tls.crt", "tls.key"] {

@@ -70,6 +70,16 @@ impl Cluster {
         );
     }
 
+    /// Gives the namespace `default` the manual's label for Pods that need the host.
+    #[track_caller]
+    pub fn allow_privileged_pods(&self) {
+        let label = "pod-security.kubernetes.io/enforce=privileged";
+        self.kubectl_until(
+            &["label", "--overwrite", "namespace", "default", label],
+            SOON,
+        );
+    }
+
     /// Writes a ConfigMap of this name through the VIP.
     #[track_caller]
     pub fn put(&self, name: &str) {

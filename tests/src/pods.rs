@@ -27,6 +27,7 @@ impl Cluster {
     /// Creates the client Pods. They share their host's PID namespace, so the lab lists their processes.
     #[track_caller]
     pub fn deploy_client_pods(&self) {
+        self.allow_privileged_pods();
         let labels = json!({"app": "client"});
         self.create(&json!({
             "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "client"},

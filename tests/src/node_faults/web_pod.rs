@@ -58,6 +58,7 @@ impl<'a> WebPod<'a> {
         let mut container = json!({"name": "web", "image": BUSYBOX_IMAGE, "imagePullPolicy": "Never", "args": ["-c", SERVE]});
         let mut volumes = json!([]);
         if self.has_ports_and_volumes {
+            self.cluster.allow_privileged_pods();
             container["ports"] = json!([{"containerPort": 80, "hostPort": HOST_PORT}]);
             container["volumeMounts"] = json!([{"name": "empty", "mountPath": "/empty"}, {"name": "host", "mountPath": "/host"}]);
             volumes = json!([

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::kubectl;
 
 pub(super) fn answers_at_the_nodes_address(cluster: &Cluster, node: &str) {
+    cluster.allow_privileged_pods();
     cluster.create(&json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "host-port"},
         "spec": {"nodeName": node, "terminationGracePeriodSeconds": 1, "containers": [{

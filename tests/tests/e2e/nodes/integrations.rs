@@ -92,6 +92,7 @@ fn await_servers(cluster: &Cluster, count: usize) -> Vec<u32> {
 
 /// The process `httpd` in a Pod of the second handler. The lab finds only processes of the host's PID namespace.
 fn start_web(cluster: &Cluster, name: &str, port: u16) {
+    cluster.allow_privileged_pods();
     cluster.create(&json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
         "spec": {"nodeName": NODE, "runtimeClassName": "second", "hostPID": true, "terminationGracePeriodSeconds": 1, "containers": [{

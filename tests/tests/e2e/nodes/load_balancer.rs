@@ -248,6 +248,7 @@ fn a_flood_reaches_neither_the_api_nor_the_lease(cluster: &Cluster, endpoint: &T
 }
 
 fn a_host_port_and_external_ips_are_reported(cluster: &Cluster) {
+    cluster.allow_privileged_pods();
     cluster.create(&json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "host-port"},
         "spec": {"nodeName": "cp2", "terminationGracePeriodSeconds": 0, "containers": [{

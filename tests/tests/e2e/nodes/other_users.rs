@@ -164,6 +164,7 @@ pub(super) fn workloads_that_block_the_api_are_deleted(cluster: &Cluster) {
         panic!("{blocks:?}");
     };
     let is_ready = || cluster.kubectl(&["get", "--raw", "/readyz"]).is_ok();
+    cluster.allow_privileged_pods();
     for kind in ["Pod", "Service"] {
         if kind == "Pod" {
             cluster.create(&json!({

@@ -91,6 +91,7 @@ pub(crate) fn deploy(cluster: &Cluster, node: &str) {
         .ok();
     let certificate =
         fs::read(cluster.host(node).etc_dir().join("tls.crt")).expect("a certificate");
+    cluster.allow_privileged_pods();
     apply(
         cluster,
         "extension",

@@ -28,6 +28,7 @@ impl<'a> Database<'a> {
         let mut prepare = Command::new(repository().join("tests/storage/prepare.sh"));
         prepare.arg(san.path()).arg(BUSYBOX_IMAGE);
         let manifest = Running::start("prepare.sh", prepare).wait(SOON).ok();
+        cluster.allow_privileged_pods();
         cluster.write("client", MANIFEST, &manifest);
         cluster.kubectl_until(&["apply", "--validate=false", "-f", MANIFEST], SOON);
         let database = Self {
