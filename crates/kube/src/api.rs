@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::AsyncBufRead;
 use http::Method;
-use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
+use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT, WARNING};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -21,7 +21,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(35);
 const PAGE_ITEMS: usize = 100;
 const NAME_BYTES_MAX: usize = 253;
-const JSON: &str = "application/json";
+pub(crate) const JSON: &str = "application/json";
 const METADATA: &str =
     "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 
@@ -287,6 +287,32 @@ impl Api {
         self.send(method, path, [JSON; 2], body).await.map(drop)
     }
 
+    /// Posts an object. Returns the warnings, which a rejection has too, and the outcome.
+    pub(crate) async fn create_with_warnings(
+        &self,
+        path: &str,
+        object: String,
+    ) -> Result<(Vec<String>, Result<(), ApiError>), ApiError> {
+        let request = request(Method::POST, path, [JSON; 2], object.into_bytes())?;
+        within(WRITE_TIMEOUT, async {
+            let answer = self.client.send(request.map(Into::into)).await;
+            let (head, body) = answer.map_err(ApiError::of_client)?.into_parts();
+            let body = body.collect_bytes().await.map_err(ApiError::of_client)?;
+            let outcome = head.status.is_success().then_some(()).ok_or_else(|| {
+                let status: Value = serde_json::from_slice(&body).unwrap_or_default();
+                ApiError::Rejected {
+                    code: head.status.as_u16(),
+                    message: status["message"].as_str().unwrap_or_default().to_owned(),
+                    causes: Vec::new(),
+                }
+            });
+            let warnings = head.headers.get_all(WARNING).into_iter();
+            let warnings = warnings.map(|it| String::from_utf8_lossy(it.as_bytes()).into_owned());
+            Ok((warnings.collect(), outcome))
+        })
+        .await
+    }
+
     /// A JSON merge patch.
     pub(crate) async fn merge(&self, path: &str, changes: &Value) -> Result<(), ApiError> {
         let headers = [METADATA, "application/merge-patch+json"];
@@ -374,29 +400,45 @@ impl Api {
         timeout: Duration,
         method: Method,
         path: &str,
-        [accept, content_type]: [&str; 2],
+        headers: [&str; 2],
         body: Vec<u8>,
     ) -> Result<String, ApiError> {
-        let request = http::Request::builder()
-            .method(method)
-            .uri(path)
-            .header(ACCEPT, accept)
-            .header(CONTENT_TYPE, content_type)
-            .header(USER_AGENT, concat!("khactl/", env!("CARGO_PKG_VERSION")))
-            .body(body)
-            .map_err(|error| ApiError::Invalid(error.to_string()))?;
-        let answer = async {
+        let request = request(method, path, headers, body)?;
+        within(timeout, async {
             let stream = self.client.request_stream(request).await;
             read_text(stream.map_err(ApiError::of_client)?).await
-        };
-        let answer = tokio::time::timeout(timeout, answer).await;
-        answer.unwrap_or_else(|_| {
-            let seconds = timeout.as_secs();
-            Err(ApiError::Unreachable(format!(
-                "timed out after {seconds} s"
-            )))
         })
+        .await
     }
+}
+
+fn request(
+    method: Method,
+    path: &str,
+    [accept, content_type]: [&str; 2],
+    body: Vec<u8>,
+) -> Result<http::Request<Vec<u8>>, ApiError> {
+    http::Request::builder()
+        .method(method)
+        .uri(path)
+        .header(ACCEPT, accept)
+        .header(CONTENT_TYPE, content_type)
+        .header(USER_AGENT, concat!("khactl/", env!("CARGO_PKG_VERSION")))
+        .body(body)
+        .map_err(|error| ApiError::Invalid(error.to_string()))
+}
+
+async fn within<T>(
+    timeout: Duration,
+    answer: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    let answer = tokio::time::timeout(timeout, answer).await;
+    answer.unwrap_or_else(|_| {
+        let seconds = timeout.as_secs();
+        Err(ApiError::Unreachable(format!(
+            "timed out after {seconds} s"
+        )))
+    })
 }
 
 /// Replaces invalid UTF-8, which the API server passes on in an object's `managedFields`.

@@ -24,6 +24,7 @@ mod metadata;
 pub mod mirror;
 pub mod node;
 pub mod pod_readiness;
+pub mod pod_security;
 pub mod reconcile;
 pub mod removed_nodes;
 pub mod rotation;

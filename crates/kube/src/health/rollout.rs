@@ -3,7 +3,7 @@
 //! Durations come from the objects' own timestamps where there are any, so that a new leader reaches the same result at once.
 
 mod job;
-mod pod;
+pub(super) mod pod;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -11,20 +11,21 @@ use std::collections::BTreeMap;
 use khactl_errors::codes;
 use khactl_model::manifests::{Manifests, ObjectRef, RESERVED_PREFIX};
 use khactl_model::status::Problem;
+use serde_json::Value;
 
 use super::problem;
 use crate::api::escape;
 use crate::node::Node;
-use crate::{Api, ApiError};
-use job::Job;
+use crate::{Api, ApiError, pod_security};
 use pod::Pod;
 use workload::{Progress, Workload};
 
-const KINDS: [(&str, &str); 4] = [
+const KINDS: [(&str, &str); 5] = [
     ("apps", "Deployment"),
     ("apps", "DaemonSet"),
     ("apps", "StatefulSet"),
     ("batch", "Job"),
+    ("batch", "CronJob"),
 ];
 /// Limits the API load. Further workloads are examined in the next passes.
 const WORKLOADS_PER_PASS: usize = 30;
@@ -101,9 +102,8 @@ impl Rollouts {
                 object.kind.to_lowercase(),
                 escape(&object.name)
             );
-            if object.kind == "Job" {
-                let job = api.find::<Job>(&path).await?;
-                record.finding = job.and_then(|job| job.failure(set, object));
+            if object.group() == "batch" {
+                record.finding = job::examine(api, &path, set, object).await?;
                 record.conclusive = true;
                 continue;
             }
@@ -126,6 +126,12 @@ impl Rollouts {
             let fault = record
                 .observe(&workload, &pods, nodes, now_s)
                 .or(misplaced.then_some(Fault::NoMatchingNode));
+            let lacks_pods = matches!(fault, Some(Fault::NotCreated | Fault::DeadlineExceeded));
+            if lacks_pods && let Some(found) = refusal(api, set, object, workload.template()).await
+            {
+                record.finding = Some(found);
+                continue;
+            }
             record.finding = fault
                 .map(|fault| report(set, object, &fault, node_cause(&workload, &fault, nodes)));
         }
@@ -181,6 +187,24 @@ fn workloads(manifests: &Manifests) -> BTreeMap<&ObjectRef, &str> {
         .filter(|(_, object)| KINDS.contains(&(object.group(), object.kind.as_str())))
         .map(|(set, object)| (object, set))
         .collect()
+}
+
+/// The problem of a workload that was accepted, although Pod Security refuses its Pods.
+async fn refusal(api: &Api, set: &str, object: &ObjectRef, template: &Value) -> Option<Problem> {
+    let namespace = object.effective_namespace();
+    let is_refused = Box::pin(pod_security::refuses(api, namespace, template)).await;
+    is_refused.then(|| {
+        let subject = format!("{} {namespace}/{}", object.kind, object.name);
+        let text = format!("in the manifest set {set}, Pod Security refuses the Pods of {subject}");
+        let advice = format!(
+            "`kubectl -n {namespace} get events --field-selector reason=FailedCreate` shows why; {}",
+            pod_security::advice(namespace)
+        );
+        Problem {
+            subject,
+            ..problem(codes::ROLLOUT_FAILING, "", text, advice)
+        }
+    })
 }
 
 /// The state of the Nodes that may explain a fault, which makes it an advisory.

@@ -5,8 +5,8 @@
 
 use khactl_model::manifests::ObjectRef;
 
-use crate::ApiError;
 use crate::api::Cause;
+use crate::{ApiError, pod_security};
 
 /// A transient error counts as a failure after this long.
 const GRACE_MS: u64 = 60_000;
@@ -105,6 +105,11 @@ impl From<ApiError> for ReconcileError {
                 Permanent,
                 "the API server or an admission webhook rejects it",
                 CORRECT,
+            ),
+            Some(403) if pod_security::is_refusal(&error) => Self::new(
+                Permanent,
+                "Pod Security refuses it",
+                pod_security::advice("NAMESPACE"),
             ),
             Some(403) => Self::new(
                 Transient,

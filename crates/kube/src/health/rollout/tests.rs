@@ -259,3 +259,43 @@ async fn a_job_is_a_problem_only_while_it_has_failed() {
         assert_eq!(text, expected.map(|reason| format!("{failed} ({reason})")));
     }
 }
+
+#[tokio::test]
+async fn a_workload_whose_pods_are_refused_names_the_label() {
+    let cron_job = "/apis/batch/v1/namespaces/default/cronjobs/app0";
+    let job = "/apis/batch/v1/namespaces/default/jobs/app0";
+    for (version, kind) in [
+        ("apps", "DaemonSet"),
+        ("batch", "Job"),
+        ("batch", "CronJob"),
+    ] {
+        for message in ["violates PodSecurity canary", "exceeded quota"] {
+            let (api, server) = crate::fake::start();
+            {
+                let mut server = server.lock().unwrap();
+                server.put(DAEMON_SET, daemon_set(0));
+                server.put(PODS, json!({"items": []}));
+                server.put(job, json!({}));
+                server.put(cron_job, json!({"status": {"active": [{"name": "app0"}]}}));
+                let refusal = (403, message.to_owned());
+                server.errors.insert("POST".to_owned(), refusal);
+            }
+            let (mut manifests, mut rollouts) = (daemon_sets(0), Rollouts::default());
+            let object = ObjectRef {
+                api_version: format!("{version}/v1"),
+                kind: kind.to_owned(),
+                namespace: String::new(),
+                name: "app0".to_owned(),
+            };
+            manifests.sets.get_mut("apps").unwrap().objects = [object].into();
+            for now_s in [NOW_S, NOW_S + GRACE_S] {
+                rollouts.pass(&api, &manifests, &[], now_s).await.unwrap();
+            }
+            let problems = format!("{:?}", rollouts.findings().unwrap().0);
+            let label = "namespace default pod-security.kubernetes.io/enforce=privileged";
+            let is_refused = message.contains("PodSecurity");
+            assert_eq!(problems.contains(label), is_refused, "{kind}: {problems}");
+            assert!(!problems.contains("canary"));
+        }
+    }
+}

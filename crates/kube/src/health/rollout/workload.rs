@@ -53,6 +53,10 @@ impl Workload {
             == [self.desired(); 3]
     }
 
+    pub(super) fn template(&self) -> &Value {
+        &self.spec["template"]
+    }
+
     pub(super) fn has_available_pod(&self) -> bool {
         self.status.available_replicas > 0
     }
