@@ -17,6 +17,7 @@ mod local_volumes;
 pub(crate) mod maintenance;
 pub(crate) mod manifests;
 mod pod_forecast;
+mod pod_security;
 pub(crate) mod pools;
 mod progress;
 pub(crate) mod reboot;

@@ -10,5 +10,6 @@ pub(crate) mod implied_args;
 pub mod kubeadm;
 pub(crate) mod oidc;
 pub mod overrides;
+pub mod pod_security;
 pub mod spec_files;
 pub(crate) mod vip_preference;

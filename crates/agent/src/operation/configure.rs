@@ -177,6 +177,7 @@ pub(crate) async fn apply(
         if restarts {
             notes.extend(rollout::check(CONTEXT, member, &state, &next).await?);
         }
+        notes.extend(Box::pin(super::pod_security::prepare(member, &present, &next, mode)).await?);
     }
     let revision = if mode == Mode::Apply && !changes.is_empty() {
         let contents = crate::node_files::store(&member.cluster, &next)

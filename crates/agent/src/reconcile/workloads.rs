@@ -8,6 +8,7 @@ mod evicted;
 mod failures;
 pub(crate) mod imported;
 mod issuers;
+mod pod_security;
 mod port_policy;
 mod sets;
 
@@ -56,6 +57,7 @@ async fn follow_leadership(member: &Member) {
             () = Box::pin(evicted::run(member)) => {}
             () = builtin::run(member) => {}
             () = imported::run(member) => {}
+            () = Box::pin(pod_security::run(member)) => {}
             () = Box::pin(port_policy::run(member)) => {}
             () = checks::approve_certificates(member) => {}
             () = checks::survey(member) => {}

@@ -79,6 +79,10 @@ sections! {
         ENCRYPTION_KEY_IN_USE = "KHA2335",
             "The change would remove an encryption provider or key that is still in use, or the keys in use cannot be determined.",
             "Follow the [procedure for removing a key](operating/encryption.md#removing-a-key-or-turning-encryption-off).";
+        NAMESPACES_NOT_LABELED = "KHA2336",
+            "Before it enforces Pod Security, khad must [label the namespaces](operating/teams.md#an-existing-cluster) whose workloads would \
+             be refused, and it cannot. The spec was not changed.",
+            "Fix the cause in the message, which is often an admission webhook or policy, and run the command again.";
         DEFAULT_NOT_APPLIED = "KHA2339",
             "`khactl config defaults` did not apply a default, because the spec cannot have it, or because it was rolled back.",
             "See [the defaults](operating/defaults.md), and after a rollback `khactl status`.";

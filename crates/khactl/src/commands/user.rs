@@ -101,7 +101,9 @@ async fn revoke(agent: &Agent, name: &str, output: Output) -> Result<(), Failure
         if !valid.users.is_empty() {
             let names: Vec<_> = valid.users.iter().map(|user| user.name.as_str()).collect();
             let names = names.join(", ");
-            lines.push(format!("\nThe users that {name} added remain valid: {names}"));
+            lines.push(format!(
+                "\nThe users that {name} added remain valid: {names}"
+            ));
         }
         lines.push(
             "\nOpen sessions, tokens and unrecorded kubeconfigs also remain valid; see \

@@ -57,6 +57,8 @@ actions! {
         "Keeps new Pods off a node whose pod network is down.";
     CorrectDrift "correct-drift" Steer NoPermit Continues None, Limit::None, None,
         "Restores khactl's own files, routes, sysctls, filter rules, admission policies, role bindings and manifests.";
+    LabelNamespaces "label-namespaces" Steer NoPermit Continues None, Limit::Own("once per restore or import"), Some(event::AUTOMATION),
+        "In data from before Pod Security was enforced, exempts the namespaces whose workloads it would refuse.";
     DisarmAlarm "disarm-alarm" Steer Permit Continues None, Limit::Every(2), Some(event::AUTOMATION),
         "Disarms an etcd alarm whose cause is gone.";
     MoveVip "move-vip" Move Permit Stops None, Limit::Doubling(2, 64), Some(event::ROLE_MOVED),

@@ -141,7 +141,11 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
             "labels the namespaces that need more, and restarts the API servers in turn",
         ),
         is_security: true,
-        fits: is_managed,
+        // Earlier versions lack the admission plug-in, or have it off.
+        fits: |spec| {
+            let version = spec.control_plane.kubernetes_version;
+            is_managed(spec) && version.is_some_and(|version| version.minor >= 23)
+        },
         is_needless: |spec| api_server_has(spec, "admission-control-config-file"),
         field: field!(security.pod_security = true),
     },

@@ -8,10 +8,11 @@ use khactl_model::state::Held;
 
 use crate::digest::NO_STATEFUL_SETS;
 use crate::effect::ProcessSpec;
-use crate::host::component::{Component, Plan};
+use crate::host::component::{Component, Plan, hold};
 use crate::host::cx::Cx;
 use crate::host::khavip::hold_without_api;
 use crate::host::process;
+use crate::spec::pod_security::Labeling;
 
 const NO_EVICTIONS: &str = "--controllers=-taint-eviction-controller";
 /// Before Kubernetes 1.29, evictions are part of this controller, and an upgrade to 1.29 still runs such binaries.
@@ -38,7 +39,12 @@ impl Component for ControllerManager {
         {
             return plan;
         }
-        hold_without_api(cx, self.name(), process::keep_fenced(cx, spec(cx)))
+        let mut plan = process::keep_fenced(cx, spec(cx));
+        if Labeling::is_awaited(cx.spec, cx.state) {
+            let why = "the leader has not checked the namespaces' labels for Pod Security yet";
+            plan = hold(cx, self.name(), plan, why.to_owned());
+        }
+        hold_without_api(cx, self.name(), plan)
     }
 }
 

@@ -4,6 +4,7 @@ mod etcd_minor;
 mod interrupted;
 mod one_host;
 mod phases;
+mod pod_security;
 pub(crate) mod rotation;
 mod traffic;
 mod upgrade;

@@ -21,6 +21,7 @@ fn a_hardened_host_is_upgraded_and_keeps_its_secrets_through_a_rotation_and_a_re
     the_settings_are_in_effect(&cluster);
     only_an_explicit_value_turns_a_default_off(&cluster, &plain);
     a_short_lived_user_has_only_the_rights_of_a_binding(&cluster);
+    super::pod_security::a_team_gets_a_namespace_but_not_the_hosts(&cluster);
     cluster.write(
         "cp1",
         SPEC,

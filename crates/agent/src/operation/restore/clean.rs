@@ -69,6 +69,7 @@ pub(super) async fn run(
         None => create(agent, actor, request, rehearsal, requested, progress).await?,
     };
     init::follow(agent, &member, actor, guard, progress, resumed).await?;
+    crate::operation::pod_security::report(&member, progress).await;
     let state = member.cluster.state();
     let init = state.operation_of(OperationKind::Init, &member.cluster.record.host_name);
     let restored = init.and_then(|(_, init)| init.params.get(RESTORED).cloned());

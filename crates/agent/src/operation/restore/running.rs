@@ -30,7 +30,7 @@ use crate::operation::follow::Follower;
 use crate::operation::progress::Progress;
 use crate::operation::rerun::{self, Params};
 use crate::operation::seed::Prepared;
-use crate::operation::{LOG_TIMEOUT, applied, pod_forecast};
+use crate::operation::{LOG_TIMEOUT, applied, pod_forecast, pod_security};
 use crate::pki::{issue, notes};
 use crate::state::agent::Agent;
 use crate::state::cancellation;
@@ -95,6 +95,7 @@ pub(super) async fn run(
         etcd_data::unstage(&agent.config, generation);
     }
     followed?;
+    pod_security::report(member, progress).await;
     warn_of_unready_hosts(member, progress).await;
     Box::pin(access::bind_admins(&member.cluster, progress)).await;
     progress

@@ -6,7 +6,7 @@ use khactl_model::spec::ClusterSpec;
 
 use crate::host::cx::Cx;
 use crate::host::flags::Flags;
-use crate::spec::implied_args;
+use crate::spec::{implied_args, pod_security};
 
 /// How long a stopping API server fails readiness before it closes connections: the default detection time of the balancers. It is not
 /// derived from `balancer.health`, which applies to all hosts at once, because changing that would then restart every API server.
@@ -124,6 +124,9 @@ pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
         );
     }
     crate::host::audit::add_flags(cx, &mut flags);
+    if pod_security::enforces(spec) {
+        flags.set(pod_security::FLAG, format!("{pki}/{}", pod_security::FILE));
+    }
     for (theirs, ours) in CONFLICTING_FLAGS {
         if api.extra_args.contains_key(theirs) {
             flags.unset(ours);

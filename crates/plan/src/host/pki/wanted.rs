@@ -10,6 +10,7 @@ use crate::effect::Content;
 use crate::host::audit;
 use crate::host::cx::Paths;
 use crate::spec::argument_files::{AUDIT_DIRECTORY, is_in_audit_directory};
+use crate::spec::pod_security;
 
 /// Users pass through it to their own directories; only root lists it.
 const TRAVERSE_ONLY: u32 = 0o711;
@@ -158,6 +159,10 @@ impl Wanted {
                     paths.pki("kube-apiserver"),
                     crate::spec::oidc::FILE
                 );
+                wanted.text(path, ComponentName::KubeApiserver.user(), text);
+            }
+            if let Some(text) = pod_security::configuration(spec) {
+                let path = format!("{}/{}", paths.pki("kube-apiserver"), pod_security::FILE);
                 wanted.text(path, ComponentName::KubeApiserver.user(), text);
             }
             let audit_log = spec

@@ -4,6 +4,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::spec::{ClusterSpec, ComponentSpec, Mode, ValidSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::spec::pod_security::enforces;
 use crate::spec::spec_files::{digests, fingerprint};
 use crate::spec::{encryption, implied_args};
 
@@ -26,9 +27,10 @@ type Restarts = fn(&ValidSpec, &ValidSpec, ComponentName) -> bool;
 
 /// The fields that are rolled out one host at a time. A field in this table can be changed, restarts components and is rolled back.
 #[rustfmt::skip]
-const ROLLED_OUT: [(&str, Restarts); 20] = [
+const ROLLED_OUT: [(&str, Restarts); 21] = [
     ("spec.authentication", files),
     ("spec.files", files),
+    ("spec.security.podSecurity", admission),
     ("spec.security.audit", security),
     ("spec.security.profiling", security),
     ("spec.security.controllerCertificates", security),
@@ -55,6 +57,10 @@ pub(super) fn rolled_out() -> impl Iterator<Item = &'static str> {
 
 fn files(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
     fingerprint(one, name) != fingerprint(other, name)
+}
+
+fn admission(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
+    name == ComponentName::KubeApiserver && enforces(one) != enforces(other)
 }
 
 fn security(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
@@ -187,7 +193,7 @@ mod tests {
                     json!({"oidc": [{"issuer": "https://login.example.org", "audiences": ["kubernetes"]}]})
                 }
                 "files" => json!({"policy": {"content": "a"}}),
-                "audit" | "controllerCertificates" => json!(true),
+                "audit" | "podSecurity" | "controllerCertificates" => json!(true),
                 "nodeRestriction" | "verifyKubelets" | "recommendedFlags" => json!(true),
                 "profiling" => json!(false),
                 "extraArgs" => json!({"log-flush-frequency": "3s"}),

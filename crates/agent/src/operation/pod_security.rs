@@ -1,0 +1,87 @@
+//! Labels the namespaces of existing workloads before a change of the spec turns Pod Security on,
+//! and tells the operator which ones a restore has labeled.
+
+use khactl_errors::codes;
+use khactl_kube::pod_security::{self, ENFORCE, Failure};
+use khactl_model::spec::ValidSpec;
+use khactl_plan::spec::pod_security::{Labeling, enforces};
+use khactl_proto::v1::apply_config_request::Mode;
+use std::time::Duration;
+
+use super::progress::Progress;
+use crate::error::AgentError;
+use crate::pki::api_client::api;
+use crate::state::member::Member;
+use crate::time;
+
+const CONTEXT: &str = "turn on Pod Security";
+/// Longer than the leader holds the controller managers when it cannot label.
+const REPORT_MS: u64 = 60_000;
+const REPORT_PAUSE: Duration = Duration::from_millis(250);
+
+/// Returns a note for each namespace that needs the label, and in apply mode sets it.
+///
+/// # Errors
+/// The API server does not validate the workloads, or a namespace cannot be labeled.
+pub(super) async fn prepare(
+    member: &Member,
+    present: &ValidSpec,
+    next: &ValidSpec,
+    mode: Mode,
+) -> Result<Vec<String>, AgentError> {
+    if enforces(present) || !enforces(next) {
+        return Ok(Vec::new());
+    }
+    let api = api(member).await?;
+    let labeled = async {
+        let refused = pod_security::survey(&api).await?;
+        if mode == Mode::Apply {
+            for name in refused.keys() {
+                pod_security::exempt(&api, name).await?;
+            }
+            pod_security::mark(&api, true).await?;
+        }
+        Ok(refused)
+    };
+    let refused = labeled.await.map_err(|failure: Failure| {
+        let advice = "check the API servers in `khactl status`, and the admission webhooks and \
+                      policies, then run the command again; the spec was not changed";
+        AgentError::new(codes::NAMESPACES_NOT_LABELED, CONTEXT, failure, advice)
+    })?;
+    let notes = refused.iter().map(|(name, why)| {
+        format!("the namespace {name} gets the label {ENFORCE}=privileged, for its {why}")
+    });
+    Ok(notes.collect())
+}
+
+/// After a restore, waits until the leader has examined the data, and names what it has labeled.
+pub(super) async fn report(member: &Member, progress: &Progress<'_>) {
+    let Some(spec) = member
+        .cluster
+        .state()
+        .readable_spec()
+        .filter(|it| enforces(it))
+    else {
+        return;
+    };
+    let deadline_ms = time::boot_ms() + REPORT_MS;
+    let is_awaited = || Labeling::is_awaited(&spec, &member.cluster.state());
+    while is_awaited() && time::boot_ms() < deadline_ms {
+        time::pause(REPORT_PAUSE).await;
+    }
+    let note: Labeling = member.cluster.state().note();
+    let text = if is_awaited() || !note.is_enforced {
+        "the leader has not labeled the namespaces for Pod Security yet, and keeps trying; see \
+         `khactl status`"
+            .to_owned()
+    } else if note.labeled.is_empty() {
+        return;
+    } else {
+        format!(
+            "the data is from before Pod Security was enforced, so namespaces got the label \
+             {ENFORCE}=privileged, such as {}; `khactl events` names each one with its workload",
+            note.labeled.join(", ")
+        )
+    };
+    progress.warn("kube-apiserver", &text).await;
+}
