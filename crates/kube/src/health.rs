@@ -2,6 +2,7 @@
 
 mod advice;
 mod backend;
+mod policies;
 mod pressure;
 mod rollout;
 mod stateful_sets;
@@ -20,9 +21,8 @@ use crate::{Api, ApiError};
 use backend::{Backend, Target};
 
 pub(crate) use advice::how_to_add;
-pub use advice::{
-    hosts_without_node, ignored_policies, no_addons, node_restriction_dropped, routes_to_endpoints,
-};
+pub use advice::{hosts_without_node, no_addons, node_restriction_dropped, routes_to_endpoints};
+pub use policies::unenforced_policies;
 pub use pressure::exhausted_nodes;
 pub use rollout::Rollouts;
 pub use stateful_sets::stuck_stateful_sets;

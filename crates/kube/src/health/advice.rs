@@ -7,7 +7,6 @@ use khactl_model::status::Problem;
 
 use super::problem;
 use crate::node::Node;
-use crate::{Api, ApiError};
 
 /// Whether the API servers call a Service's Pods directly instead of its cluster IP.
 pub fn routes_to_endpoints(spec: &ClusterSpec) -> bool {
@@ -55,40 +54,6 @@ pub(crate) fn how_to_add(addon: &str, level: u32) -> String {
         ""
     };
     format!("{first}set `{addon}: {{}}` under spec.addons with `khactl config edit`")
-}
-
-/// The advisory for NetworkPolicies on the built-in network without the add-on.
-pub async fn ignored_policies(
-    api: &Api,
-    spec: &ClusterSpec,
-    level: u32,
-) -> Result<Vec<Problem>, ApiError> {
-    if spec.addons.has_network_policy()
-        || spec
-            .nodes
-            .as_ref()
-            .is_none_or(|nodes| nodes.network != PodNetwork::Builtin)
-    {
-        return Ok(Vec::new());
-    }
-    let list = api
-        .get("/apis/networking.k8s.io/v1/networkpolicies?limit=1")
-        .await?;
-    let first = &list["items"][0]["metadata"];
-    let (Some(namespace), Some(name)) = (first["namespace"].as_str(), first["name"].as_str())
-    else {
-        return Ok(Vec::new());
-    };
-    let text = format!(
-        "the NetworkPolicy {namespace}/{name} has no effect: the built-in network enforces none without its add-on"
-    );
-    let add = how_to_add("networkPolicy", level);
-    Ok(vec![problem(
-        codes::NODE_STATUS_POLICY_IGNORED,
-        "",
-        text,
-        format!("{add}; every policy in `kubectl get networkpolicies -A` then takes effect"),
-    )])
 }
 
 /// Without `security.nodeRestriction`, the list of admission plug-ins in `extraArgs` replaces

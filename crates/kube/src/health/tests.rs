@@ -152,31 +152,3 @@ fn a_spec_that_drops_node_restriction_or_lacks_addons_gets_an_advisory() {
         None
     );
 }
-
-#[tokio::test]
-async fn a_network_policy_gets_an_advisory_only_on_the_builtin_network_without_the_addon() {
-    let policy = json!({"metadata": {"namespace": "shop", "name": "deny"}});
-    for (network, enabled, items, count) in [
-        ("builtin", false, json!([policy]), 1),
-        ("builtin", true, json!([policy]), 0),
-        ("builtin", false, json!([]), 0),
-        ("none", false, json!([policy]), 0),
-    ] {
-        let (api, server) = crate::fake::start();
-        server.lock().unwrap().put(
-            "/apis/networking.k8s.io/v1/networkpolicies",
-            json!({"items": items}),
-        );
-        let spec = spec(
-            "v1.34.3",
-            "",
-            &format!(
-                "nodes: {{bundle: /n, network: {network}}}\n  addons: {{networkPolicy: {{enabled: {enabled}}}}}"
-            ),
-        );
-        assert_eq!(
-            codes(ignored_policies(&api, &spec, 4).await),
-            vec!["KHA4508"; count]
-        );
-    }
-}

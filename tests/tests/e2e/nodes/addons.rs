@@ -1,7 +1,7 @@
 //! The objects of the add-ons for storage and NetworkPolicy. The lab has neither program, so their containers never start.
 
 use khactl_lab::BUSYBOX_IMAGE;
-use khactl_tests::{Cluster, LONG, until};
+use khactl_tests::{Cluster, LONG, NO_POLICIES, until};
 use serde_json::json;
 
 use super::kubectl;
@@ -39,8 +39,13 @@ pub(super) fn are_turned_on_and_off(cluster: &Cluster, sections: &str) {
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "provisioner": "example.test/other",
         "metadata": {"name": "other", "annotations": {IS_DEFAULT: "true"}},
     }));
+    cluster.create(&json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "deny"}, "spec": {"podSelector": {}},
+    }));
+    let others = sections.replace(NO_POLICIES, "");
     cluster.apply_with(&format!(
-        "{sections}    localStorage: {{image: '{BUSYBOX_IMAGE}'}}\n    networkPolicy: {{image: '{BUSYBOX_IMAGE}'}}\n"
+        "{others}    localStorage: {{image: '{BUSYBOX_IMAGE}'}}\n    networkPolicy: {{image: '{BUSYBOX_IMAGE}'}}\n"
     ));
     let is_default = || {
         cluster.object(&["storageclass/khactl-local"])["metadata"]["annotations"][IS_DEFAULT]
@@ -54,6 +59,15 @@ pub(super) fn are_turned_on_and_off(cluster: &Cluster, sections: &str) {
     });
     cluster.step("the add-ons' objects are applied");
     super::trash::keeps_and_gives_up_volumes(cluster);
+    let policy_is_reported = |expected: bool| {
+        let problems = cluster.leaders_status()?.problems;
+        (problems.iter().any(|it| it.code == "KHA4508") == expected).then_some(())
+    };
+    until(
+        "the status says that nothing enforces the policy",
+        LONG,
+        || policy_is_reported(true),
+    );
 
     cluster.sh("n1", "iptables -N KUBE-ROUTER-FORWARD && iptables -I FORWARD -m comment --comment 'kube-router netpol' -j KUBE-ROUTER-FORWARD");
     cluster.apply_with(sections);
@@ -66,10 +80,13 @@ pub(super) fn are_turned_on_and_off(cluster: &Cluster, sections: &str) {
             sets.contains(STORAGE) || sets.contains(POLICY) || rules.contains("KUBE-ROUTER");
         (!remains && rules.contains("KUBE-FORWARD")).then_some(())
     });
+    until("the declined add-on is no problem", LONG, || {
+        policy_is_reported(false)
+    });
     assert_eq!(cluster.object(&["pv/left"])["status"]["phase"], "Bound");
     kubectl(
         cluster,
-        "delete --ignore-not-found --wait=false pvc/pending pvc/bound pv/left",
+        "delete --ignore-not-found --wait=false pvc/pending pvc/bound pv/left networkpolicy/deny",
     );
     cluster.step("the add-ons are off");
 }

@@ -237,17 +237,10 @@ pub(super) fn await_webhook(cluster: &Cluster, member: &str) {
 }
 
 pub(super) fn status_reports_its_limits(cluster: &Cluster) {
-    cluster.create(&json!({
-        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"}, "spec": {"podSelector": {}},
-    }));
     cluster.create(&json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "foreign"}}));
-    until("status reports the policy and the Node", LONG, || {
+    until("status reports the Node", LONG, || {
         let status = cluster.status_json("cp1")?;
-        status["advisories"].to_string().find("NetworkPolic")?;
         status["problems"].to_string().find("foreign")
     });
-    kubectl(
-        cluster,
-        "delete --ignore-not-found node/foreign networkpolicy/deny",
-    );
+    kubectl(cluster, "delete --ignore-not-found node/foreign");
 }

@@ -88,6 +88,7 @@ pub(super) async fn survey(member: &Member) {
     let (mut debounce, mut current) = (Debounce::default(), CurrentSpec::default());
     let (mut rollouts, mut stuck) = (Rollouts::default(), Debounce::default());
     let (mut unmounted, mut unverified) = (Debounce::default(), Debounce::default());
+    let mut unenforced = Debounce::default();
     let mut storage_due_ms = 0;
     let (mut interval, log) = (survey_interval(0), &member.task_log);
     loop {
@@ -129,11 +130,15 @@ pub(super) async fn survey(member: &Member) {
                 view.advisories.insert("storage", advisories);
             });
         }
-        let checked = health::ignored_policies(&api, &spec, level).await;
-        if let Some(advisories) = log.note("check the NetworkPolicies", checked) {
-            member.workloads.leader.send_modify(|view| {
-                view.advisories.insert("policies", advisories);
-            });
+        let checked = health::unenforced_policies(&api, &spec, level, &nodes, time::now_s());
+        if let Some(findings) = log.note("check the NetworkPolicies", Box::pin(checked).await) {
+            // An upgrade to this release raises no new alert before it is complete.
+            let advisory = if level < 7 {
+                codes::NODE_STATUS_POLICY_IGNORED
+            } else {
+                ""
+            };
+            publish_both(member, "policies", unenforced.confirm(findings), advisory);
         }
         let checked = health::stuck_stateful_sets(&api, &nodes).await;
         if let Some(findings) = log.note("check the StatefulSets", checked) {

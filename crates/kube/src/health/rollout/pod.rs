@@ -33,7 +33,7 @@ const START_ERRORS: [&str; 9] = [
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Pod {
+pub(in crate::health) struct Pod {
     metadata: Metadata,
     spec: Spec,
     status: Status,
@@ -43,6 +43,7 @@ pub(super) struct Pod {
 #[serde(default, rename_all = "camelCase")]
 struct Spec {
     node_name: String,
+    host_network: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -58,6 +59,7 @@ struct Status {
 #[serde(default, rename_all = "camelCase")]
 struct Container {
     name: String,
+    image: String,
     /// The API accepts a negative count.
     restart_count: i64,
     state: State,
@@ -98,9 +100,7 @@ impl Pod {
         deadline_s: i64,
         now_s: i64,
     ) -> Option<Fault> {
-        if self.metadata.deletion_timestamp.is_some()
-            || matches!(self.status.phase.as_str(), "Failed" | "Succeeded")
-        {
+        if self.is_over() {
             return None;
         }
         let pod = self.metadata.name.clone();
@@ -133,6 +133,29 @@ impl Pod {
             .unwrap_or("ContainersNotReady");
         (node.status == "True" && unready_s >= deadline_s)
             .then_some(Fault::NotReady { pod, reason })
+    }
+
+    pub(in crate::health) fn node(&self) -> &str {
+        &self.spec.node_name
+    }
+
+    /// Whether it runs, or has not yet had the time to start.
+    pub(in crate::health) fn serves(&self, nodes: &BTreeMap<&str, &Node>, now_s: i64) -> bool {
+        !self.is_over() && self.fault(nodes, 2 * GRACE_S, now_s).is_none()
+    }
+
+    /// Whether NetworkPolicies can apply to it now.
+    pub(in crate::health) fn runs_in_pod_network(&self) -> bool {
+        !self.spec.host_network && self.status.phase == "Running"
+    }
+
+    pub(in crate::health) fn images(&self) -> impl Iterator<Item = &str> {
+        self.containers().map(|container| container.image.as_str())
+    }
+
+    fn is_over(&self) -> bool {
+        self.metadata.deletion_timestamp.is_some()
+            || matches!(self.status.phase.as_str(), "Failed" | "Succeeded")
     }
 
     fn unmet(&self, name: &str) -> Option<&Condition> {
