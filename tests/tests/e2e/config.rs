@@ -21,7 +21,8 @@ fn long_no_change_of_the_spec_loses_data_or_leaves_a_host_unsupervised() {
     let cluster = Cluster::boot("e2econfig", 3);
     let refusal = cluster.init_with("cp1", &spec(&cluster, &encryption(ENCRYPTING)));
     assert!(refusal.refused_with("KHA2333").wrong.contains(ENCRYPTING));
-    cluster.write("cp1", SPEC, &cluster.spec().yaml());
+    let plain = cluster.spec().yaml() + "  security: {encryptSecrets: false}\n";
+    cluster.write("cp1", SPEC, &plain);
     cluster
         .khactl("cp1", &["init", "-f", SPEC, "--no-wait"])
         .ok();

@@ -51,6 +51,10 @@ pub(crate) fn add(cluster: &Cluster) {
         khactl user list";
     run_as(cluster, "eve", script);
     run_as(cluster, "former", "khactl user list");
+    let brief = cluster.sh("cp1", "khactl user add guest --role reader --ttl 8h");
+    cluster.write("client", "guest.pem", &brief);
+    let refusal = run_as(cluster, "guest", "! khactl user renew 2>&1");
+    assert!(refusal.contains(codes::IDENTITY_NOT_RENEWED), "{refusal}");
     let as_root = cluster.khactl("cp1", &["user", "renew"]);
     as_root.refused_with(codes::IDENTITY_NOT_RENEWED);
 }

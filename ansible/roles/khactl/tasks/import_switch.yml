@@ -14,7 +14,7 @@
   ansible.builtin.include_tasks: preflight.yml
   vars:
     # The old control plane, its ports and its VIP. `init` and `join` check them again.
-    khactl_preflight_expected: "{{ ['KHA1025', 'KHA1105', 'KHA1140', 'KHA1020', 'KHA1136', 'KHA4312', 'KHA4313']
+    khactl_preflight_expected: "{{ ['KHA1025', 'KHA1105', 'KHA1140', 'KHA1020', 'KHA1136', 'KHA4312', 'KHA4313', 'KHA4868']
       + (['KHA1143'] if khactl_import_stop else []) }}"
 
 - name: Read each host's settings

@@ -35,7 +35,9 @@
     khactl_not_copied: "{{ ['KHA4800', 'KHA4203', 'KHA4303'] if ansible_check_mode else [] }}"
     # A witness needs no interface for the VIP, and is no node. Older releases of khactl lack `preflight --witness`.
     khactl_not_needed: "{{ ['KHA1021', 'KHA1022', 'KHA1023', 'KHA4201', 'KHA4202', 'KHA4203', 'KHA4204', 'KHA4301', 'KHA4302', 'KHA4303',
-      'KHA4312', 'KHA4313'] if khactl_role == 'witness' else [] }}"
+      'KHA4312', 'KHA4313', 'KHA4868'] if khactl_role == 'witness' else khactl_not_new }}"
+    # The preflight assumes a new cluster's NetworkPolicy add-on. A restore checks what its backup has.
+    khactl_not_new: "{{ ['KHA4868'] if khactl_restoring | default(false) else [] }}"
     khactl_is_asked: "{{ inventory_hostname == khactl_founder }}"
     khactl_missing: "{{ ['KHA1106'] if khactl_bundle_brought or not khactl_is_asked else [] }}"
     khactl_half: "{{ ['KHA1108', 'KHA1109'] if khactl_is_asked and khactl_bundle_told.folder | default(false) else [] }}"

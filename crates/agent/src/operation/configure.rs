@@ -199,11 +199,12 @@ pub(crate) async fn apply(
         } else {
             Command::SetSpec { based_on, yaml }
         };
-        let number = member
-            .cluster
-            .propose_all(actor, contents.into_iter().chain([command]).collect())
-            .await
-            .map_err(|rejected| rejected.with_context(CONTEXT))?;
+        let commands = contents.into_iter().chain([command]).collect();
+        let proposed = member.cluster.propose_all(actor, commands).await;
+        if proposed.is_err() {
+            Box::pin(super::pod_security::abandon(member, &present, &next)).await;
+        }
+        let number = proposed.map_err(|rejected| rejected.with_context(CONTEXT))?;
         let pruning = crate::node_files::prune(&member.cluster, actor, &state, &next);
         Box::pin(pruning).await;
         let paths: Vec<_> = changes.iter().map(|change| change.path.as_str()).collect();

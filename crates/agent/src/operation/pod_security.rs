@@ -54,6 +54,18 @@ pub(super) async fn prepare(
     Ok(notes.collect())
 }
 
+/// Takes back the mark of [`prepare`] after a change that failed. If the change is committed after
+/// all, the leader labels the namespaces again.
+pub(super) async fn abandon(member: &Member, present: &ValidSpec, next: &ValidSpec) {
+    if !enforces(present)
+        && enforces(next)
+        && let Ok(api) = api(member).await
+        && let Err(error) = pod_security::mark(&api, false).await
+    {
+        tracing::warn!(%error, "the data stays marked as checked for Pod Security");
+    }
+}
+
 /// After a restore, waits until the leader has examined the data, and names what it has labeled.
 pub(super) async fn report(member: &Member, progress: &Progress<'_>) {
     let Some(spec) = member

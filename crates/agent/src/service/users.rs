@@ -169,6 +169,11 @@ impl Users for AdminService {
             let advice = "run `khactl user renew` with a context or `--identity`";
             return Err(AgentError::new(codes::IDENTITY_NOT_RENEWED, RENEW, cause, advice).into());
         };
+        if !people::is_renewable(life) {
+            let cause = "an identity that was issued for less than a week cannot be renewed";
+            let advice = "ask an admin for a new one";
+            return Err(AgentError::new(codes::IDENTITY_NOT_RENEWED, RENEW, cause, advice).into());
+        }
         let client = Client {
             user: name,
             group: Some(Identity::organization(role)),

@@ -231,7 +231,7 @@ sections! {
             "[Issue another kubeconfig](operating/security.md#kubeconfigs), or run \
              `khactl user renew` with the identity.";
         IDENTITY_NOT_RENEWED = "KHA2805",
-            "`khactl user renew` was run without an identity, or cannot replace its file.",
+            "`khactl user renew` was run without an identity or with one for less than a week, or cannot replace its file.",
             "Use a context or `--identity`, with a file in a directory that you can write to. \
              The present file stays valid until it expires.";
         EVENT_KINDS_MIXED = "KHA2810",

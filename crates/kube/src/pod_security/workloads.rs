@@ -75,11 +75,16 @@ pub(super) async fn templates(
     Ok(templates.collect())
 }
 
-/// Whether it is a ReplicaSet that a Deployment keeps of an earlier revision. If the Deployment is
-/// scaled to zero, its own template counts.
+/// Whether it is a finished Pod that no controller would create again, as `kubectl debug` leaves
+/// one, or a ReplicaSet that a Deployment keeps of an earlier revision. If the Deployment is scaled
+/// to zero, its own template counts.
 fn is_history(object: &Value) -> bool {
+    let (metadata, phase) = (&object["metadata"], &object["status"]["phase"]);
+    if phase == "Succeeded" || phase == "Failed" {
+        return metadata["ownerReferences"].is_null();
+    }
     object["spec"]["replicas"] == 0
-        && Metadata::deserialize(&object["metadata"]).is_ok_and(|it| it.is_owned_by("Deployment"))
+        && Metadata::deserialize(metadata).is_ok_and(|it| it.is_owned_by("Deployment"))
 }
 
 /// A Pod or a template without what the standard is known to ignore. Unknown fields stay.

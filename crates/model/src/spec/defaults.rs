@@ -385,15 +385,25 @@ pub(super) fn set(spec: &mut ClusterSpec, default: &SafeDefault) {
 
 /// Gives each absent field its value in `active`.
 pub(super) fn keep(spec: &mut ClusterSpec, active: &ClusterSpec) {
-    let given = spec.security;
+    let (given, stored) = (spec.security, active.security);
     copy_open(spec, active);
-    // Once the section changes, a value that nobody chose would look like a refusal.
-    if spec.security != active.security && active.security.is_written_out() {
-        let mut chosen = active.clone();
-        chosen.security = active.security.chosen();
-        spec.security = given;
-        copy_open(spec, &chosen);
+    if !stored.is_written_out() {
+        return;
     }
+    // The stored section has unsafe values that nobody chose, and that must not become refusals.
+    // A file with all of its fields is a copy of it, while a shorter one has only choices.
+    let is_copy = given.has_older_fields();
+    if spec.security == stored && (is_copy || given == given.without_unsafe_of(given)) {
+        return;
+    }
+    let mut chosen = active.clone();
+    chosen.security = stored.chosen();
+    spec.security = if is_copy {
+        given.without_unsafe_of(stored)
+    } else {
+        given
+    };
+    copy_open(spec, &chosen);
 }
 
 fn copy_open(spec: &mut ClusterSpec, from: &ClusterSpec) {

@@ -93,32 +93,54 @@ impl SecuritySpec {
     /// Releases up to 0.7.0 stored all of their five fields if one was set. In such a section, an
     /// unsafe value is not known to be the operator's choice.
     pub fn is_written_out(self) -> bool {
-        let older = [
-            self.encrypt_secrets,
-            self.audit,
-            self.profiling,
-            self.controller_certificates,
-        ];
         let newer = [
             self.pod_security,
             self.verify_kubelets,
             self.node_restriction,
         ];
-        self.service_account_key.is_some() && !older.contains(&None) && newer == [None; 3]
+        self.has_older_fields() && newer == [None; 3]
+    }
+
+    /// Whether it has all five fields of those releases.
+    pub(super) fn has_older_fields(self) -> bool {
+        let flags = [
+            self.encrypt_secrets,
+            self.audit,
+            self.profiling,
+            self.controller_certificates,
+        ];
+        self.service_account_key.is_some() && !flags.contains(&None)
     }
 
     /// The same settings, without the fields that were only written out.
     #[must_use]
     pub fn chosen(self) -> Self {
-        if !self.is_written_out() {
-            return self;
+        if self.is_written_out() {
+            self.without_unsafe_of(self)
+        } else {
+            self
+        }
+    }
+
+    /// The same without those five fields that have the unsafe value in both sections.
+    pub(super) fn without_unsafe_of(self, other: Self) -> Self {
+        fn kept<T: Copy + PartialEq>(own: Option<T>, other: Option<T>, safe: T) -> Option<T> {
+            own.filter(|value| *value == safe || own != other)
         }
         Self {
-            encrypt_secrets: self.encrypt_secrets.filter(|on| *on),
-            audit: self.audit.filter(|on| *on),
-            profiling: self.profiling.filter(|on| !on),
-            controller_certificates: self.controller_certificates.filter(|on| *on),
-            service_account_key: self.service_account_key.filter(|key| *key == KeyType::Rsa),
+            encrypt_secrets: kept(self.encrypt_secrets, other.encrypt_secrets, true),
+            audit: kept(self.audit, other.audit, true),
+            profiling: kept(self.profiling, other.profiling, false),
+            controller_certificates: kept(
+                self.controller_certificates,
+                other.controller_certificates,
+                true,
+            ),
+            service_account_key: kept(
+                self.service_account_key,
+                other.service_account_key,
+                KeyType::Rsa,
+            ),
             ..self
         }
     }

@@ -17,6 +17,11 @@ pub fn ca_id(certificate_pem: &str) -> String {
     sha256_hex(certificate_pem.as_bytes())[..CA_DIGITS].to_owned()
 }
 
+/// Whether the holder of an identity with this lifetime may renew it.
+pub fn is_renewable(lifetime: std::time::Duration) -> bool {
+    lifetime.as_millis() >= LONG_LIVED_MS.unsigned_abs().into()
+}
+
 /// Whether a long-lived credential is in the last quarter of its lifetime, and in its last 30 days.
 pub fn expires_soon(lifetime_ms: i64, expires_at_ms: i64, now_ms: i64) -> bool {
     let warning_ms = (lifetime_ms / 4).min(WARNING_MAX_MS);

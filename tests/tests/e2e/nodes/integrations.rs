@@ -23,7 +23,7 @@ options = {BinaryName = "/opt/second"}"#;
 #[test]
 fn long_runtime_handlers_and_network_plugins_attach_at_the_standard_paths() {
     let cluster = Cluster::boot_with_nodes("nodestools", 1, 1, &built_bundle());
-    let before = cluster.node_sections("controlPlane: none");
+    let before = cluster.node_sections("controlPlane: none, containerd: {standardPaths: false}");
     cluster.form_from(&(cluster.spec().yaml() + &before));
     put(
         &cluster,

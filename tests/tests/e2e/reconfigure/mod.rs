@@ -78,7 +78,8 @@ impl Spec {
         let (_, body) = plain.split_once("spec:\n").expect("a spec");
         format!(
             "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: '2025'}}\nspec:\n{body}    \
-             apiServer: {{extraSans: [{sans}], extraArgs: {{{arguments}}}, extraEnv: {{{environment}}}}}\n  files: {{{files}}}\n"
+             apiServer: {{extraSans: [{sans}], extraArgs: {{{arguments}}}, extraEnv: {{{environment}}}}}\n  files: {{{files}}}\n  \
+             security: {{encryptSecrets: false}}\n"
         )
     }
 

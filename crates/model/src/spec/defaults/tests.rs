@@ -107,11 +107,16 @@ fn values_that_an_earlier_release_wrote_out_are_no_refusal() {
     let active = spec(WRITTEN_OUT);
     let file = |fields: &str| spec(&format!("  security: {{audit: true{fields}}}\n"));
     assert_eq!(file("").with_defaults_of(&active), active);
+    assert_eq!(active.clone().with_defaults_of(&active), active);
+    let declined = stored(&file(", profiling: true").with_defaults_of(&active));
+    assert!(!lacking(&declined).contains(&"profiling"));
+    assert!(lacking(&declined).contains(&"encryptSecrets"));
     let pod_security = SafeDefault::named("podSecurity").unwrap();
     for next in [
         active.clone(),
         active.clone().with_default(pod_security),
         file(", podSecurity: true").with_defaults_of(&active),
+        spec(&WRITTEN_OUT.replace('}', ", podSecurity: true}")).with_defaults_of(&active),
     ] {
         let next = stored(&next);
         assert!(next.security.audits() && lacking(&next).contains(&"encryptSecrets"));
