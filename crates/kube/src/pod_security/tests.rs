@@ -37,11 +37,15 @@ async fn pods_of_one_workload_count_once_and_earlier_revisions_do_not_count() {
         "metadata": {"namespace": "a", "name": "web-1", "ownerReferences": owner},
         "spec": {"replicas": 0, "template": {"spec": {"hostIPC": true}}},
     });
+    let finished = json!({
+        "metadata": {"namespace": "a", "name": "debug"},
+        "spec": {"hostPID": true}, "status": {"phase": "Succeeded"},
+    });
     let mut elsewhere = pod("three");
     elsewhere["metadata"]["namespace"] = "labeled".into();
     for path in PATHS.split(' ') {
         let items = match path.rsplit('/').next().unwrap() {
-            "pods" => json!([pod("one"), pod("two"), elsewhere]),
+            "pods" => json!([pod("one"), pod("two"), elsewhere, finished]),
             "replicasets" => json!([history]),
             _ => json!([]),
         };
