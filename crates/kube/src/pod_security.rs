@@ -150,7 +150,7 @@ fn failed_checks(warning: &str) -> Option<String> {
 }
 
 /// Exempts a namespace, unless it has been deleted or has got an enforce label meanwhile.
-pub async fn exempt(api: &Api, name: &str) -> Result<(), Failure> {
+pub async fn exempt(api: &Api, name: &str, is_dry_run: bool) -> Result<(), Failure> {
     let path = format!("{NAMESPACES}/{}", escape(name));
     let labeled = async {
         let found = api.metadata::<Namespace>(&path).await?;
@@ -159,7 +159,9 @@ pub async fn exempt(api: &Api, name: &str) -> Result<(), Failure> {
         };
         let version = found.metadata.resource_version;
         let metadata = json!({"resourceVersion": version, "labels": {ENFORCE: "privileged"}});
-        api.merge(&path, &json!({"metadata": metadata})).await
+        let query = if is_dry_run { "?dryRun=All" } else { "" };
+        let changes = json!({"metadata": metadata});
+        api.merge(&format!("{path}{query}"), &changes).await
     };
     let task = format!("label the namespace {name}");
     labeled.await.map_err(failed(task))

@@ -155,6 +155,7 @@ pub(crate) async fn run(
         }
     };
     follow(agent, &member, actor, guard, &progress, resumed).await?;
+    super::pod_security::report(&member, &progress).await;
     warn_about_vip(&progress, &spec).await;
     progress
         .done(&what_next(&member.cluster.record, &spec))

@@ -33,19 +33,30 @@ pub(super) async fn prepare(
         return Ok(Vec::new());
     }
     let api = api(member).await?;
-    let labeled = async {
+    let mut labeled = Vec::new();
+    let prepared = async {
         let refused = pod_security::survey(&api).await?;
+        // A change that is refused should leave no label behind.
+        for name in refused.keys() {
+            pod_security::exempt(&api, name, true).await?;
+        }
         if mode == Mode::Apply {
             for name in refused.keys() {
-                pod_security::exempt(&api, name).await?;
+                pod_security::exempt(&api, name, false).await?;
+                labeled.push(name.clone());
             }
             pod_security::mark(&api, true).await?;
         }
         Ok(refused)
     };
-    let refused = labeled.await.map_err(|failure: Failure| {
-        let advice = "check the API servers in `khactl status`, and the admission webhooks and \
-                      policies, then run the command again; the spec was not changed";
+    let refused = prepared.await.map_err(|failure: Failure| {
+        let mut advice = "check the API servers in `khactl status`, and the admission webhooks \
+                          and policies, then run the command again; the spec was not changed"
+            .to_owned();
+        if !labeled.is_empty() {
+            let names = labeled.join(", ");
+            advice = format!("{advice}, but these namespaces got {ENFORCE}=privileged: {names}");
+        }
         AgentError::new(codes::NAMESPACES_NOT_LABELED, CONTEXT, failure, advice)
     })?;
     let notes = refused.iter().map(|(name, why)| {
@@ -66,7 +77,8 @@ pub(super) async fn abandon(member: &Member, present: &ValidSpec, next: &ValidSp
     }
 }
 
-/// After a restore, waits until the leader has examined the data, and names what it has labeled.
+/// After a restore or an import, waits until the leader has examined the data, and names the
+/// namespaces that it has labeled.
 pub(super) async fn report(member: &Member, progress: &Progress<'_>) {
     let Some(spec) = member
         .cluster

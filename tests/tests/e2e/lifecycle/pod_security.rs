@@ -140,6 +140,7 @@ fn long_pod_security_stops_no_workload_of_an_existing_cluster_or_of_an_older_bac
     cluster.step("the change is refused while a namespace cannot be labeled");
     forbid_labels(&cluster);
     run(&apply).refused_with("KHA2336");
+    assert_eq!(labeled(), BTreeSet::new());
     assert!(run("config show").ok().contains("podSecurity: false"));
     run("backup create --unencrypted --out /etc/khactl/forbidden.tar.zst").ok();
     allow_labels(&cluster);
@@ -169,6 +170,7 @@ fn long_pod_security_stops_no_workload_of_an_existing_cluster_or_of_an_older_bac
     run("backup restore /etc/khactl/forbidden.tar.zst --yes").ok();
     cluster.await_problem_about("KHA4712", "Pod Security");
     cluster.await_components("cp1");
+    assert_eq!(&wanted - &labeled(), BTreeSet::from(["job".to_owned()]));
     allow_labels(&cluster);
     until("the leader has tried again", SOON, || {
         (labeled() == wanted).then_some(())

@@ -68,14 +68,20 @@ async fn settle(
         return Ok(());
     }
     if is_enforced {
+        let mut outcome = Ok(());
         for (name, why) in pod_security::survey(api).await? {
-            pod_security::exempt(api, &name).await?;
+            // The other namespaces still get their labels.
+            if let Err(failure) = pod_security::exempt(api, &name, false).await {
+                outcome = Err(failure);
+                continue;
+            }
             let message = format!("labeled the namespace {name} with {ENFORCE}=privileged");
             let evidence = format!("its data is from before Pod Security, which refuses the {why}");
             let event = Action::LabelNamespaces.event(time::wall_ms(), "", message, evidence);
             member.monitoring.record(event);
             labeled.push(name);
         }
+        outcome?;
     }
     pod_security::mark(api, is_enforced).await
 }
