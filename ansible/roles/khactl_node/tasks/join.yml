@@ -120,6 +120,7 @@
     that: khactl_node_join.rc | default(1) == 0
     fail_msg: >-
       {{ ['kubeadm join failed or timed out; see journalctl -u kubelet']
+      + khactl_node_created.warnings | default([]) | reject('search', 'discovery_kubeconfig') | list
       + khactl_node_join.stderr_lines | default([]) | map('regex_replace', '[a-z0-9]{6}[.][a-z0-9]{16}', 'TOKEN') | list }}
     quiet: true
   when: khactl_node_join is not skipped
