@@ -193,8 +193,12 @@ mod tests {
                     json!({"oidc": [{"issuer": "https://login.example.org", "audiences": ["kubernetes"]}]})
                 }
                 "files" => json!({"policy": {"content": "a"}}),
-                "audit" | "podSecurity" | "controllerCertificates" => json!(true),
-                "nodeRestriction" | "verifyKubelets" | "recommendedFlags" => json!(true),
+                "audit"
+                | "podSecurity"
+                | "controllerCertificates"
+                | "nodeRestriction"
+                | "verifyKubelets"
+                | "recommendedFlags" => json!(true),
                 "profiling" => json!(false),
                 "extraArgs" => json!({"log-flush-frequency": "3s"}),
                 "extraEnv" => json!({"GOGC": "50"}),
