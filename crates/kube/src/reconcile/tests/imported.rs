@@ -18,7 +18,7 @@ async fn applied() -> (Fixture, Vec<String>) {
         fixture.server().put(&path, json!({}));
     }
     fixture.store(&objects, false).pass().await;
-    let rules = Vec::from_iter(rules(&fixture).into_keys());
+    let rules: Vec<_> = rules(&fixture).into_keys().collect();
     assert_eq!(rules.len(), 11);
     (fixture, rules)
 }
