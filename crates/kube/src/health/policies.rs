@@ -226,7 +226,9 @@ mod tests {
     #[tokio::test]
     async fn the_former_release_is_reported_unless_the_spec_names_an_image() {
         let container = json!({"image": format!("m.test/{FORMER_RELEASE}")});
-        let cluster = Cluster::with_addon("True", &container);
+        let mut cluster = Cluster::with_addon("True", &container);
+        assert_eq!(cluster.check(ENABLED).await, "");
+        cluster.addon[0]["spec"]["containers"] = json!([container]);
         assert_eq!(cluster.check(ENABLED).await, "release");
         assert_eq!(cluster.check("networkPolicy: {image: own}").await, "");
     }

@@ -44,6 +44,13 @@ pub(in crate::health) struct Pod {
 struct Spec {
     node_name: String,
     host_network: bool,
+    containers: Vec<ContainerSpec>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ContainerSpec {
+    image: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -59,7 +66,6 @@ struct Status {
 #[serde(default, rename_all = "camelCase")]
 struct Container {
     name: String,
-    image: String,
     /// The API accepts a negative count.
     restart_count: i64,
     state: State,
@@ -149,8 +155,9 @@ impl Pod {
         !self.spec.host_network && self.status.phase == "Running"
     }
 
+    /// As its spec names them. Its status may have any name that the node knows for an image.
     pub(in crate::health) fn images(&self) -> impl Iterator<Item = &str> {
-        self.containers().map(|container| container.image.as_str())
+        self.spec.containers.iter().map(|it| it.image.as_str())
     }
 
     fn is_over(&self) -> bool {
