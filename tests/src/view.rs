@@ -204,7 +204,9 @@ impl Cluster {
     pub fn await_rollout(&self, hosts: usize) {
         let (_, text) = self.active_spec(&self.leader());
         let spec = ClusterSpec::parse(&text).expect("the active spec");
-        let flags = ["v", "encryption-provider-config"];
+        let mut flags = vec!["v"];
+        // With `encryptSecrets`, khactl sets this flag itself.
+        flags.extend((!spec.security.encrypts()).then_some("encryption-provider-config"));
         let has_them = |host: &str, component: ComponentName| {
             let wanted = spec.control_plane.extra_args(component)?;
             let pid = *self.component_pids(host).get(component.as_str())?.first()?;
