@@ -68,8 +68,11 @@ pub(super) async fn prepare(
 /// Takes back the mark of [`prepare`] after a change that failed. If the change is committed after
 /// all, the leader labels the namespaces again.
 pub(super) async fn abandon(member: &Member, present: &ValidSpec, next: &ValidSpec) {
+    // A concurrent change may have turned it on, and needs the mark.
+    let active = member.cluster.state().readable_spec();
     if !enforces(present)
         && enforces(next)
+        && !active.is_some_and(|spec| enforces(&spec))
         && let Ok(api) = api(member).await
         && let Err(error) = pod_security::mark(&api, false).await
     {
