@@ -139,7 +139,7 @@ argument_specs:
         description: Whether to provide volumes on the nodes' disks. If unset, a new cluster with nodes does, and an existing one keeps its setting.
       khactl_network_policy:
         type: bool
-        description: Whether the built-in network enforces NetworkPolicies. If unset, a new cluster does not, and an existing one keeps its setting.
+        description: Whether the built-in network enforces NetworkPolicies. If unset, a new cluster does, and an existing one keeps its setting.
       khactl_fence_devices:
         type: dict
         default: {}

@@ -86,7 +86,7 @@ sections! {
             "The Kubernetes API did not create or delete a worker token.",
             "See `khactl status`, then retry.";
         KUBECONFIG_NEEDS_LIFETIME = "KHA2050",
-            "`khactl kubeconfig --user` was given neither a lifetime nor a group.",
+            "A kubeconfig for another user was requested with neither a lifetime nor a group.",
             "Add `--ttl` or `--group` to [issue one](operating/security.md#kubeconfigs) for another user.";
         KUBECONFIG_EXTERNAL_MODE = "KHA2051",
             "khactl cannot issue a kubeconfig in `mode: external`, because it does not have the API servers' CA.",

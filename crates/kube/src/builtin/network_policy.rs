@@ -162,7 +162,8 @@ mod tests {
         assert!(
             line(dual).ends_with("=10.96.0.0/12,fd96::/108 --enable-ipv4=true --enable-ipv6=true")
         );
-        let of_services = line("network: {serviceCidr: '10.96.0.0/12,fd96::/108'}");
+        let flag = "apiServer: {extraArgs: {service-cluster-ip-range: '10.96.0.0/12,fd96::/108'}}";
+        let of_services = command(&spec("v1.34.3", flag, "")).join(" ");
         assert!(of_services.ends_with("=10.96.0.0/12 --enable-ipv4=true --enable-ipv6=false"));
     }
 

@@ -258,7 +258,10 @@ fn policies_need_the_builtin_network_and_survive_a_restore() {
         ("builtin", "networkPolicy: {enabled: false}", false),
         ("none", "", false),
     ] {
-        let restored = parse(network, addons).unwrap().with_defaults_of(&backup);
+        let restored = parse(network, addons)
+            .unwrap()
+            .with_addons_of(&backup)
+            .with_defaults_of(&backup);
         assert_eq!(restored.addons.has_network_policy(), enforces);
         assert!(restored.addons.has_local_storage());
     }

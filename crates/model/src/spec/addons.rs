@@ -190,7 +190,7 @@ pub struct NetworkPolicySpec {
     pub enabled: bool,
     /// The complete name of kube-router's image.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(example = &"docker.io/cloudnativelabs/kube-router:v2.11.1"))]
+    #[cfg_attr(feature = "schema", schemars(example = &"docker.io/cloudnativelabs/kube-router:v2.12.1"))]
     pub image: Option<String>,
     /// The container's requests and limits. By default it has none.
     #[serde(skip_serializing_if = "Option::is_none")]

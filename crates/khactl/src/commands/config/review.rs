@@ -287,7 +287,11 @@ mod tests {
                 "spec.vip.servicePorts",
             ),
             (&vip("servicePorts: [80]"), "", "spec.vip.servicePorts"),
-            ("security: {audit: true}", "", "spec.security.audit"),
+            (
+                "security: {audit: true}",
+                "security: {audit: false}",
+                "spec.security.audit",
+            ),
             ("", "repair: {automatic: false}", "spec.repair.automatic"),
             (
                 "",
