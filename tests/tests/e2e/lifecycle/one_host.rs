@@ -129,7 +129,7 @@ fn only_an_explicit_value_turns_a_default_off(cluster: &Cluster, plain: &str) {
         cluster.write("cp1", SPEC, spec);
         khactl(cluster, "cp1", &format!("config apply -f {SPEC}{option}"))
     };
-    let changes_nothing = || assert!(apply(plain, "").ok().contains("no change"));
+    let changes_nothing = || assert!(apply(plain, "").ok().contains(r#""changes": []"#));
     let audits = || arguments(cluster, "cp1", "kube-apiserver").contains("--audit-log-path");
     changes_nothing();
     let declined = format!("{plain}  security: {{audit: false}}\n");

@@ -101,7 +101,7 @@ fn the_defaults_come_only_with_their_command(mixed: &MixedCluster) {
     let problem = cluster.await_problem(codes::DEFAULTS_LACKING);
     assert!(problem.text.contains("podSecurity"), "{problem:?}");
     let unchanged = apply(cluster, "cp1", "    scheduler: {extraArgs: {v: '1'}}\n").ok();
-    assert!(unchanged.contains("no change"), "{unchanged}");
+    assert!(unchanged.contains(r#""changes": []"#), "{unchanged}");
     let lacking_after = |options: &[&str]| {
         let result = cluster.khactl_json("cp2", &[&["config", "defaults"], options].concat());
         let lacking = result["lacking"].as_array().unwrap().iter();
