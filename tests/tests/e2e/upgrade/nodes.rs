@@ -161,8 +161,12 @@ fn upgrade_without_restarts(mixed: &MixedCluster, released: Version, application
     });
     upgrade("n2");
 
-    cluster.await_status("no problem and no operation remains", |status| {
-        status.problems.is_empty()
+    // The operator has yet to decide on the new defaults.
+    cluster.await_status("no other problem and no operation remains", |status| {
+        status
+            .problems
+            .iter()
+            .all(|it| it.code == khactl_errors::codes::DEFAULTS_LACKING)
             && status
                 .operations
                 .iter()
