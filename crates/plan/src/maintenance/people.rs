@@ -2,7 +2,7 @@
 
 use khactl_model::state::{ClusterState, IssuedKubeconfig, Key, PEOPLE_LEVEL, StillValid, User};
 
-use crate::sha256_hex;
+use crate::digest::sha256_hex;
 
 const DAY_MS: i64 = 86_400_000;
 /// A credential with a shorter lifetime is meant to expire.
