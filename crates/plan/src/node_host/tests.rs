@@ -1,4 +1,5 @@
 mod extensions;
+mod image_pruning;
 
 use khactl_errors::codes;
 use khactl_model::automation::ActionGate;

@@ -35,11 +35,8 @@ pub(super) fn apply(config: &mut NodeConfig) {
 
 #[cfg(test)]
 mod tests {
-    use khactl_backup::{Reserve, Space};
     use khactl_model::spec::{ClusterSpec, ValidSpec};
-    use serde_json::json;
 
-    use crate::node_host::trash::{Amount, Disk};
     use crate::nodes::{causes_rollout, config};
 
     fn spec(nodes: &str, kubelet: &str) -> ValidSpec {
@@ -50,32 +47,6 @@ mod tests {
              nodes: {{bundle: /n, {nodes}}}\n  addons: {{kubelet: {{config: {{{kubelet}}}}}}}\n"
         );
         ClusterSpec::parse(&text).unwrap()
-    }
-
-    #[test]
-    fn images_are_deleted_before_the_trash_and_the_backup() {
-        let settings = json!(config(&spec("pruneImages: true", ""), "", "").kubelet);
-        assert_eq!(
-            settings,
-            json!({"imageGCHighThresholdPercent": 70, "imageGCLowThresholdPercent": 65})
-        );
-        let amount = |bytes| Amount { bytes, inodes: 0 };
-        let disk = Disk {
-            total: amount(100 << 30),
-            free: amount(30 << 30),
-            holds_pods: true,
-            holds_images: true,
-        };
-        assert!(disk.shortage(&settings, &[]).is_zero());
-        let reserve = Reserve {
-            etcd_directory: "/nonexistent".into(),
-            quota_bytes: u64::MAX,
-            kubelet_files: Vec::new(),
-            kubelet_flags: Vec::new(),
-        };
-        let mut space = Space::default();
-        space.total.bytes = disk.total.bytes;
-        assert!(reserve.of(space).bytes < disk.free.bytes);
     }
 
     #[test]
