@@ -37,7 +37,7 @@ pub(super) fn apply(config: &mut NodeConfig) {
 mod tests {
     use khactl_model::spec::{ClusterSpec, ValidSpec};
 
-    use crate::nodes::{causes_rollout, config};
+    use crate::nodes::causes_rollout;
 
     fn spec(nodes: &str, kubelet: &str) -> ValidSpec {
         let text = format!(
