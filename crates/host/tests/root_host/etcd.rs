@@ -200,6 +200,13 @@ fn client(members: &[&Member], tls: &Arc<rustls::ClientConfig>) -> EtcdClient {
     EtcdClient::new(&endpoints, tls, CALL_TIMEOUT).unwrap()
 }
 
+/// Waits until etcd's leader accepts the next change of the members. etcd 3.5 answers a change
+/// before its Raft node has recorded it as applied, and silently drops another one until then.
+/// The node handles a read only after that record.
+async fn await_applied_change(client: &EtcdClient) {
+    retry(async || client.linearizable_read().await).await;
+}
+
 /// etcd splits its response between two changes, which can belong to one revision.
 async fn a_watch_that_is_behind_gets_small_batches_of_whole_revisions(etcd: &EtcdClient) {
     const REVISIONS: usize = 20;
@@ -273,6 +280,7 @@ async fn members_join_as_learners_are_promoted_and_removed() {
         let (added, _) =
             retry(async || leader.member_add(std::slice::from_ref(&url), true).await).await;
         assert!(added.learner && added.name.is_empty());
+        await_applied_change(&leader).await;
         let again = leader
             .member_add(std::slice::from_ref(&url), true)
             .await
@@ -339,6 +347,7 @@ async fn members_join_as_learners_are_promoted_and_removed() {
     drop(members.remove(0));
     retry(async || anyone.linearizable_read().await).await;
     retry(async || anyone.member_remove(gone).await).await;
+    await_applied_change(&anyone).await;
     let unknown = anyone.member_remove(gone).await.unwrap_err();
     assert!(
         matches!(
