@@ -36,12 +36,15 @@ ALSO_PER_RELEASE := test(/^(config|external|resume|takeover)::|^lineage::long_a_
 # Lab nodes and workers need Kubernetes 1.32 or newer.
 ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(nodes|workers|lifecycle::upgrade)::/)) and ($(QUICK) or $(ALSO_PER_RELEASE))
 # Scripts that are newer than the check.
-SHELLCHECKED := .ci/run scripts/arm64 scripts/node-binaries scripts/rocksdb scripts/rustc-wrapper scripts/stage scripts/smoke packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
-  packaging/fence-agent scripts/bmc tests/bmc/recipe.sh tests/storage/prepare.sh \
-  tests/tests/e2e/firewalld.sh tests/tests/e2e/nodes/registries.sh scripts/oidc scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench scripts/bench-backup scripts/python-lint scripts/browser \
-  scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary ansible/roles/khactl/files/import tests/tests/e2e/rollout/*.sh crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
-  scripts/release scripts/release-* scripts/workflow-lint \
-  scripts/conformance scripts/debian-packages $(filter-out %.py,$(wildcard scripts/machine-*)) tests/conformance/*.sh scripts/vagrant scripts/vagrant-docker vagrant/docker/boot vagrant/docker/install-packages
+SHELLCHECKED := .ci/run scripts/rustc-wrapper scripts/test scripts/kubeadm scripts/bench \
+  scripts/vocabulary scripts/machine-image scripts/vagrant \
+  $(filter-out %.py %.txt %/fetch/mirror %/hosts,$(wildcard scripts/*/*)) \
+  packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
+  packaging/fence-agent ansible/roles/khactl/files/import \
+  tests/bmc/recipe.sh tests/storage/prepare.sh tests/conformance/*.sh \
+  tests/tests/e2e/firewalld.sh tests/tests/e2e/nodes/registries.sh tests/tests/e2e/rollout/*.sh \
+  crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
+  vagrant/docker/boot vagrant/docker/install-packages
 KHACTL_NODES ?= $(or $(KHACTL_WORKERS),2)
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
@@ -51,7 +54,7 @@ help: ## list the targets
 	@sed -n 's/^##@ \(.*\)/\n\1/p; s/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
 
 lab-build:
-	@$(MAKE) $(SIDE_BY_SIDE) build node-binaries COMPILE_STAGE='scripts/stage build "compiling khad, khavip, khanode and khactl; the last few steps take longest"'
+	@$(MAKE) $(SIDE_BY_SIDE) build node-binaries COMPILE_STAGE='scripts/build/stage build "compiling khad, khavip, khanode and khactl; the last few steps take longest"'
 
 lab: lab-build ## start three hosts and two nodes, kill the VIP holder, the leader and a node, print the outage of the API and of a web application
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
@@ -63,22 +66,22 @@ test: ## unit and property tests, and one cluster that loses a host and is resto
 ##@ Developing
 
 setup: setup-build
-	@scripts/stage setup-tests "installing the tools for the tests" scripts/setup
+	@scripts/build/stage setup-tests "installing the tools for the tests" scripts/setup
 
 setup-test: setup-build
-	@scripts/stage setup-tests "installing the test runner" scripts/setup test
+	@scripts/build/stage setup-tests "installing the test runner" scripts/setup test
 
 setup-build:
-	@scripts/stage setup "installing the missing system packages" scripts/setup build
+	@scripts/build/stage setup "installing the missing system packages" scripts/setup build
 
 rocksdb: setup-build
-	@scripts/stage rocksdb "fetching RocksDB, or compiling it where micromamba is not installed (once)" scripts/rocksdb
+	@scripts/build/stage rocksdb "fetching RocksDB, or compiling it where micromamba is not installed (once)" scripts/build/rocksdb
 
 kube: setup-build ## fetch Kubernetes 1.34.3 and the newest etcd 3.5, as a bundle in the cache
-	@scripts/stage kube "fetching Kubernetes and etcd (once)" scripts/kube
+	@scripts/build/stage kube "fetching Kubernetes and etcd (once)" scripts/kube
 
 node-binaries: kube
-	@[ $(KHACTL_NODES) = 0 ] || scripts/stage nodes "fetching the kubelet, containerd and the images (once)" scripts/node-binaries
+	@[ $(KHACTL_NODES) = 0 ] || scripts/build/stage nodes "fetching the kubelet, containerd and the images (once)" scripts/fetch/node-binaries
 
 # Naming a test, a small one, gives the dependencies the features that they have in the tests' build, so that neither build repeats the other.
 build: rocksdb ## compile khad, khavip, khanode and khactl
@@ -90,7 +93,7 @@ cargo-config: rocksdb ## let plain cargo and editors use the cache's RocksDB and
 	  "$$(jq -n env.CARGO_TARGET_DIR)" "$$(jq -n env.ROCKSDB_LIB_DIR)" >.cargo/config.toml
 
 test-binaries: setup-test rocksdb
-	@$(ENV); scripts/stage tests "compiling the tests" $(NEXTEST) --exclude khactl-bench $(EVERY_TEST) --no-run
+	@$(ENV); scripts/build/stage tests "compiling the tests" $(NEXTEST) --exclude khactl-bench $(EVERY_TEST) --no-run
 
 test-build: setup
 	@$(MAKE) $(SIDE_BY_SIDE) test-binaries node-binaries
@@ -110,12 +113,12 @@ lint: rocksdb ## read-only checks: format, lints, workflows, dependencies, docs 
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@$(ENV); cargo clippy --locked --workspace --test '*' -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
-	@scripts/python-lint packaging/sbom.py packaging/licenses.py scripts/bench-backup.py scripts/machine-writer.py crates/lab/src/impair/delay.py tests/src/grown/evict.py tests/bmc/simulator.py tests/storage/driver.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,confirm context fencing join node node_settings private_spec routed) tests/conformance/*.py
+	@scripts/lint/python packaging/sbom.py packaging/licenses.py scripts/benchmarks/backup.py scripts/machine/writer.py crates/lab/src/impair/delay.py tests/src/grown/evict.py tests/bmc/simulator.py tests/storage/driver.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,confirm context fencing join node node_settings private_spec routed) tests/conformance/*.py
 	@python3 -B tests/conformance/report_test.py --quiet
 	@scripts/vocabulary
-	@scripts/browser lint
-	@scripts/monitoring-lint
-	@scripts/workflow-lint
+	@scripts/harness/browser lint
+	@scripts/lint/monitoring
+	@scripts/lint/workflows
 	@echo "lint: dependencies"
 	@$(ENV); cargo deny --locked --log-level warn check bans licenses sources
 	@$(ENV); if compgen -G "$${CARGO_HOME:-$$HOME/.cargo}/advisory-dbs/*/crates" >/dev/null; then cargo deny --locked check --disable-fetch advisories; \
@@ -123,9 +126,9 @@ lint: rocksdb ## read-only checks: format, lints, workflows, dependencies, docs 
 	@$(ENV); scripts/layers
 	@echo "lint: docs"
 	@$(ENV); RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items --quiet
-	@scripts/book
+	@scripts/build/book
 	@echo "lint: rollout"
-	@scripts/ansible lint
+	@scripts/harness/ansible lint
 	@scripts/vagrant check
 
 audit: ## download the RustSec database, and check the dependencies for security advisories
@@ -138,28 +141,28 @@ verify: lint ## run lint and the tests that do not need root
 
 docs: setup ## build the documentation as a book into book/ in the cache
 	@scripts/setup docs
-	@scripts/book
+	@scripts/build/book
 
 ##@ Packaging
 
 package: setup-build ## build the release .deb, RPM and tarball into packages/ in the cache
-	@scripts/rocksdb-source
+	@scripts/build/rocksdb-source
 	@echo "package: compiling the release build (about 45 minutes on two slow cores, the first time)"
 	@KHACTL_ROCKSDB=source $(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl-node -p khactl --bins
 	@packaging/build
 
 package-arm64: ## cross-compile the packages for arm64 into arm64/packages/ in the cache
 	@scripts/setup arm64
-	@scripts/arm64 package
+	@scripts/build/arm64 package
 
 # A wrong tag or a missing changelog section fails before the build.
 release: ## write the packages, a bill of materials, checksums and release notes into release/ in the cache
-	@scripts/release notes >/dev/null
+	@scripts/release/files notes >/dev/null
 	@$(MAKE) --no-print-directory package
-	@scripts/release collect
+	@scripts/release/files collect
 
 release-test: setup node-binaries ## install the files of `make release` on test hosts, create a cluster from a local mirror and check it (as root)
-	@scripts/release-test
+	@scripts/release/test
 
 ##@ Longer tests
 
@@ -167,14 +170,14 @@ test-e2e: test-build ## the root tests, the exhaustive simulations, and clusters
 	@scripts/test '$(QUICK) and ($(PRIVILEGED) or $(EXHAUSTIVE)) and not $(BASICS)'
 
 test-all: ## everything: test-long, test-bench, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
-	@scripts/parts $(foreach group,unit data lifecycle nodes cluster,'test-long GROUP=$(group)') test-bench test-upgrade test-rollout \
+	@scripts/suites/parts $(foreach group,unit data lifecycle nodes cluster,'test-long GROUP=$(group)') test-bench test-upgrade test-rollout \
 	  $(foreach release,$(RELEASES),'test-releases RELEASES=$(release) BRIEF=1')
 
 test-long: setup rocksdb kube ## the tests of `make test` and `make test-e2e` with repetitions and every variation, and Kubernetes 1.20
 	@scripts/setup browser
-	@scripts/browser setup
-	@scripts/oidc setup
-	@scripts/bmc setup
+	@scripts/harness/browser setup
+	@scripts/harness/oidc setup
+	@scripts/harness/bmc setup
 	@scripts/setup storage
 	@KHACTL_ALL=1 KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-100000} KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} \
 	  KHACTL_LIFECYCLE_SEEDS=$${KHACTL_LIFECYCLE_SEEDS:-100} scripts/test '$(IN_GROUP) and not ($(ROLLOUT) or $(UPGRADE))'
@@ -183,12 +186,12 @@ test-bench: setup rocksdb ## unit tests of the benchmarks, which `make test` doe
 	@$(ENV); $(NEXTEST) --profile ci -E 'package(khactl-bench)'
 
 test-upgrade: setup rocksdb kube ## upgrade a cluster from each released khactl one host at a time, then downgrade it
-	@scripts/released
-	@scripts/bmc setup
+	@scripts/fetch/released
+	@scripts/harness/bmc setup
 	@scripts/test '$(UPGRADE)'
 
 test-rollout: setup rocksdb kube ## test the packages, the playbooks and the manual's installation on hosts with systemd
-	@scripts/released 7028f28
+	@scripts/fetch/released 7028f28
 	@scripts/test '$(ROLLOUT)'
 
 test-releases: setup rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each
@@ -196,28 +199,28 @@ test-releases: setup rocksdb ## run the end-to-end tests with other Kubernetes r
 	  KHACTL_NODES=0 KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" scripts/test '$(ANY_RELEASE)'; done
 
 test-arm64: build package-arm64 ## run three arm64 agents under qemu-user (as root)
-	@scripts/arm64 test
+	@scripts/build/arm64 test
 
 soak: build kube ## long-running tests: a thousand crashes, a kill at every step, every VIP fault twenty times
-	@scripts/released
+	@scripts/fetch/released
 	@scripts/setup browser
-	@scripts/browser setup
-	@scripts/oidc setup
-	@scripts/bmc setup
+	@scripts/harness/browser setup
+	@scripts/harness/oidc setup
+	@scripts/harness/bmc setup
 	@scripts/setup storage
 	@KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 NEXTEST_PROFILE=soak scripts/test '$(PRIVILEGED) or test(/^simulation::/)'
 
 chaos: setup build kube ## random faults and commands under a writer and the VIP oracle (KHACTL_CHAOS_MINUTES, KHACTL_SEED; as root)
-	@scripts/bmc setup
+	@scripts/harness/bmc setup
 	@$(ENV); cargo build --locked --workspace --bin khactl-chaos --test root_realtime
 	@$(ENV); "$$CARGO_TARGET_DIR/debug/khactl-chaos" --logs "$$KHACTL_CACHE/chaos"
 
 conformance: setup build kube ## run upstream's 1.20 conformance tests on labs with nodes (FOCUS, PROCESSES, KUBE_ROUTER; as root)
-	@FOCUS='$(subst ','\'',$(value FOCUS))' scripts/conformance
+	@FOCUS='$(subst ','\'',$(value FOCUS))' scripts/suites/conformance
 
 fuzz: ## fuzz each of our parsers for five minutes (KHACTL_FUZZ_SECONDS, TARGETS)
 	@scripts/setup fuzz
-	@scripts/fuzz $(TARGETS)
+	@scripts/suites/fuzz $(TARGETS)
 
 sim: setup ## simulate the lease with five million seeds, and the life cycle with 100,000 (KHACTL_SIM_SEEDS, KHACTL_LIFECYCLE_SEEDS, KHACTL_SIM_FIRST)
 	@$(ENV); KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-5000000} cargo nextest run --locked --profile soak -p khactl-lease --no-capture -E 'test(/^simulation::no_seed/)'
@@ -225,19 +228,19 @@ sim: setup ## simulate the lease with five million seeds, and the life cycle wit
 
 machine-test: rocksdb machine-test-node machine-test-recipe machine-test-cluster ## tests that need a Debian kernel: the next three, VLANs, bonds, the cgroup CPU controller
 	@scripts/setup vagrant
-	@scripts/machine test
+	@scripts/machine/kernel-tests test
 
 machine-test-node: $(if $(KHACTL_PROGRAMS),,build) kube ## join a QEMU machine with systemd and containerd 2 from the .deb; check its memory, metrics, reboot and reset (as root)
 	@scripts/setup machine
-	@scripts/machine-node
+	@scripts/machine/node
 
 machine-test-recipe: $(if $(KHACTL_PROGRAMS),,build) kube ## run the README's commands for real hosts on such a machine; check a reboot, its CPU shares and reset (as root)
 	@scripts/setup machine
-	@scripts/machine-recipe
+	@scripts/machine/recipe
 
 machine-test-cluster: $(if $(KHACTL_PROGRAMS),,build) kube ## put three hosts with their own kernels through power cuts, a reboot and clock steps under writers (as root)
 	@scripts/setup cluster
-	@scripts/machine-cluster
+	@scripts/machine/cluster
 
 vagrant-test: $(if $(KHACTL_PROGRAMS),,package) kube ## start three hosts with Vagrant (libvirt, or Docker without KVM), halt the VIP's holder and replace a host (as root)
 	@scripts/setup vagrant
@@ -268,7 +271,7 @@ bench-balancer: build package ## compare the balancer's release build with hapro
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-balancer --into bench/results
 
 bench-backup: build kube package ## measure backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB against the manual procedure
-	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench-backup "$$mib"; done
+	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/benchmarks/backup "$$mib"; done
 
 bench-operations: build kube package ## measure what every routine operation costs writers and watches, with 50, 500 and 1,500 MiB in etcd (about an hour, and 20 GiB of memory)
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-operations
@@ -277,7 +280,7 @@ bench-leader-changes: build kube package ## measure how long writers wait when e
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-leader-changes
 
 bench-nodes: build kube package ## measure a node's join, its idle agent, a Pod's watch over a lost host, and 1,000 simulated node agents
-	@scripts/bmc setup
+	@scripts/harness/bmc setup
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-nodes
 
 bench-routed: setup build kube package ## measure a routed VIP's outage after a lost holder and in a handover, with and without BFD; writes docs/operating/routed.md

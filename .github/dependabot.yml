@@ -27,7 +27,7 @@ updates:
       npm: {patterns: ["*"]}
 
   - package-ecosystem: pip
-    directories: [/scripts, /tests/bmc]
+    directories: [/scripts/harness, /tests/bmc]
     schedule: {interval: monthly}
     commit-message: {prefix: "test(deps)"}
     groups:

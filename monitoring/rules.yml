@@ -1,4 +1,4 @@
-# Prometheus alerts for khactl. docs/recovering/runbooks.md explains each; scripts/monitoring-lint checks and tests them.
+# Prometheus alerts for khactl. docs/recovering/runbooks.md explains each; scripts/lint/monitoring checks and tests them.
 # Cluster-wide rules aggregate by the target label `cluster`, which is optional if Prometheus watches only one cluster.
 groups:
   - name: khactl

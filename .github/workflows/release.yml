@@ -55,13 +55,13 @@ jobs:
           sudo rm -rf /etc/cni/net.d
           sudo apt-get update
       - name: Install the package
-        run: sudo KHACTL_DISPOSABLE_HOST=1 scripts/release-host install release
+        run: sudo KHACTL_DISPOSABLE_HOST=1 scripts/release/host install release
       - name: Create a cluster
         env:
           KUBERNETES: ${{ matrix.kubernetes != 'default' && matrix.kubernetes || '' }}
-        run: sudo KHACTL_DISPOSABLE_HOST=1 scripts/release-host init 10.78.0.100 ${KUBERNETES:+--kubernetes "$KUBERNETES"}
+        run: sudo KHACTL_DISPOSABLE_HOST=1 scripts/release/host init 10.78.0.100 ${KUBERNETES:+--kubernetes "$KUBERNETES"}
       - name: Check the cluster
-        run: sudo KHACTL_DISPOSABLE_HOST=1 scripts/release-host check
+        run: sudo KHACTL_DISPOSABLE_HOST=1 scripts/release/host check
 
   publish:
     if: github.event_name == 'push'
@@ -83,7 +83,7 @@ jobs:
       - name: Combine the architectures
         id: merge
         run: |
-          scripts/release merge release built/release-amd64 built/release-arm64
+          scripts/release/files merge release built/release-amd64 built/release-arm64
           echo "version=${GITHUB_REF_NAME#v}" >>"$GITHUB_OUTPUT"
       # GitHub attests for a private repository only on its Enterprise Cloud plan.
       - uses: actions/attest@v4

@@ -21,11 +21,11 @@ const RECIPIENT: &str = "age1gpvcd93nejcaet4a84s5s7w2smrpmg67qkngxjjhjya22zan0dj
 /// One parser.
 #[derive(Debug)]
 pub struct Target {
-    /// Its name for `scripts/fuzz`.
+    /// Its name for `scripts/suites/fuzz`.
     pub name: &'static str,
     /// Returns `None` if the input is refused.
     pub run: fn(&[u8]) -> Option<()>,
-    /// Valid inputs. `scripts/fuzz` adds those from the documentation and the released data.
+    /// Valid inputs. `scripts/suites/fuzz` adds those from the documentation and the released data.
     pub samples: fn() -> Vec<Vec<u8>>,
 }
 

@@ -6,13 +6,15 @@ use std::sync::LazyLock;
 use khactl_fuzz::{TARGETS, Target};
 
 static TARGET: LazyLock<&Target> = LazyLock::new(|| {
-    let name = std::env::var("KHACTL_FUZZ_TARGET").expect("scripts/fuzz sets KHACTL_FUZZ_TARGET");
+    let name =
+        std::env::var("KHACTL_FUZZ_TARGET").expect("scripts/suites/fuzz sets KHACTL_FUZZ_TARGET");
     let found = TARGETS.iter().find(|target| target.name == name);
-    found.expect("a target that scripts/fuzz lists")
+    found.expect("a target that scripts/suites/fuzz lists")
 });
 
 fn write_samples() {
-    let corpus = std::env::var("KHACTL_FUZZ_CORPUS").expect("scripts/fuzz sets KHACTL_FUZZ_CORPUS");
+    let corpus =
+        std::env::var("KHACTL_FUZZ_CORPUS").expect("scripts/suites/fuzz sets KHACTL_FUZZ_CORPUS");
     for (number, sample) in (TARGET.samples)().iter().enumerate() {
         std::fs::write(format!("{corpus}/sample-{number}"), sample).expect("a writable corpus");
     }

@@ -33,7 +33,7 @@ for protocol in ipmi redfish; do
   mkdir "$bmc"
   touch "$bmc"/{power,requests}
   echo "touch $bmc/power" >"$bmc/boot"
-  scripts/bmc "$protocol" 127.0.0.1 6230 "$bmc" sh -c "sleep 1; rm $bmc/power" 2>"$bmc/log" &
+  scripts/harness/bmc "$protocol" 127.0.0.1 6230 "$bmc" sh -c "sleep 1; rm $bmc/power" 2>"$bmc/log" &
   until [ -e "$bmc/options" ]; do
     kill -0 $! || fail "$(cat "$bmc/log")"
     sleep 0.1

@@ -1,4 +1,4 @@
-"""A BMC for one machine, served by pyghmi (IPMI) or sushy-tools (Redfish). `scripts/bmc` runs it.
+"""A BMC for one machine, served by pyghmi (IPMI) or sushy-tools (Redfish). `scripts/harness/bmc` runs it.
 
 The files in its directory:
 

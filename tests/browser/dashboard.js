@@ -1,4 +1,4 @@
-// Follows a failover in Chromium: `scripts/browser check URL SCREENSHOT_DIR`. The caller reads stdout and injects the faults:
+// Follows a failover in Chromium: `scripts/harness/browser check URL SCREENSHOT_DIR`. The caller reads stdout and injects the faults:
 //
 //   holder NAME     the caller powers that host off
 //   failover seen   the caller stops the agent behind the dashboard

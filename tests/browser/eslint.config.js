@@ -1,4 +1,4 @@
-// Run by `scripts/browser lint` from the repository's root. The packages are in NODE_PATH, which only `require` searches.
+// Run by `scripts/harness/browser lint` from the repository's root. The packages are in NODE_PATH, which only `require` searches.
 import { createRequire } from "node:module";
 
 const require = createRequire(import.meta.url);

@@ -13,4 +13,4 @@ arch=$(dpkg --print-architecture)
 say() { printf 'conformance: %s\n' "$*"; }
 die() { say "$@" >&2; exit 1; }
 
-. scripts/debian-packages
+. scripts/fetch/debian-packages

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds substitutes for the suite's images from Debian 12's packages, as files for registry.py. Run by scripts/conformance.
+# Builds substitutes for the suite's images from Debian 12's packages, as files for registry.py. Run by scripts/suites/conformance.
 set -euo pipefail
 . tests/conformance/common.sh
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Compiles the e2e suite and the binaries of its images from Debian 12's Kubernetes source. Run by scripts/conformance.
+# Compiles the e2e suite and the binaries of its images from Debian 12's Kubernetes source. Run by scripts/suites/conformance.
 set -euo pipefail
 . tests/conformance/common.sh
 

@@ -1,4 +1,4 @@
-// An OpenID provider for tests, run by `scripts/oidc serve`. It signs in anyone: the login hint is USER or USER,GROUP.
+// An OpenID provider for tests, run by `scripts/harness/oidc serve`. It signs in anyone: the login hint is USER or USER,GROUP.
 import { generateKeyPairSync, randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:https";

@@ -66,7 +66,7 @@ pub(crate) fn released_binaries(commit: &str) -> PathBuf {
     let dir = cache().join("released").join(commit);
     assert!(
         dir.join("khad").is_file(),
-        "there is no khad in {}: run `scripts/released` first",
+        "there is no khad in {}: run `scripts/fetch/released` first",
         dir.display()
     );
     dir

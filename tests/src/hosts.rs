@@ -1,4 +1,4 @@
-//! Hosts with systemd and sshd, created by `scripts/hosts`, and an operator's commands on them or on a client in their network.
+//! Hosts with systemd and sshd, created by `scripts/harness/hosts`, and an operator's commands on them or on a client in their network.
 //! Dropping them destroys them, after printing their journals if the test is failing.
 
 use std::fs::{self, Permissions};
@@ -52,9 +52,9 @@ impl Hosts {
         hosts.script("up", &[&count.to_string()]).ok();
         hosts.step(&format!("{count} hosts answer"));
         // Do this now, because no registry is reachable from the hosts' network.
-        let mut ansible = Command::new(repository().join("scripts/ansible"));
+        let mut ansible = Command::new(repository().join("scripts/harness/ansible"));
         ansible.arg("collection");
-        Running::start("scripts/ansible collection", ansible)
+        Running::start("scripts/harness/ansible collection", ansible)
             .wait(PLAYBOOK_TIMEOUT)
             .ok();
         hosts
@@ -71,12 +71,12 @@ impl Hosts {
         self.scratch.path()
     }
 
-    /// Runs `scripts/hosts VERB` for these hosts.
+    /// Runs `scripts/harness/hosts VERB` for these hosts.
     #[track_caller]
     pub fn script(&self, verb: &str, more: &[&str]) -> Outcome {
-        let mut command = Command::new(repository().join("scripts/hosts"));
+        let mut command = Command::new(repository().join("scripts/harness/hosts"));
         command.args([verb, self.name]).args(more);
-        Running::start(&format!("scripts/hosts {verb}"), command).wait(PLAYBOOK_TIMEOUT)
+        Running::start(&format!("scripts/harness/hosts {verb}"), command).wait(PLAYBOOK_TIMEOUT)
     }
 
     /// Runs a shell script on a host, on the `client` in their network, or on `your machine`, which built the package and the bundle.
@@ -85,7 +85,7 @@ impl Hosts {
         if host == BUILDER {
             return self.run_on_builder(script);
         }
-        let mut command = Command::new(repository().join("scripts/hosts"));
+        let mut command = Command::new(repository().join("scripts/harness/hosts"));
         command.args(["exec", self.name, host]);
         if host == "client" {
             command.args(["sh", "-c"]);
@@ -140,7 +140,7 @@ impl Hosts {
     pub fn bring(&self, host: &str, file: &Path, to: &str) {
         let shell = format!(
             "{} exec {} {host} 'cat > {to}' < {}",
-            repository().join("scripts/hosts").display(),
+            repository().join("scripts/harness/hosts").display(),
             self.name,
             file.display()
         );
@@ -240,7 +240,7 @@ impl Hosts {
         inventory: &Path,
         more: &[&str],
     ) -> Command {
-        let mut command = self.beside(repository().join("scripts/ansible"));
+        let mut command = self.beside(repository().join("scripts/harness/ansible"));
         command
             .args(["playbook", "-i"])
             .arg(inventory)
@@ -309,7 +309,7 @@ impl Drop for Hosts {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for host in ["cp1", "cp2", "cp3"] {
-                let output = Command::new(repository().join("scripts/hosts"))
+                let output = Command::new(repository().join("scripts/harness/hosts"))
                     .args(["exec", self.name, host])
                     .arg(format!(
                         "khactl status; journalctl --no-pager -n {JOURNAL_LINES}"
@@ -322,7 +322,7 @@ impl Drop for Hosts {
             diagnosis::repeat_failures();
         }
         // A failure is harmless, because the next run starts with the same cleanup.
-        let _ = Command::new(repository().join("scripts/hosts"))
+        let _ = Command::new(repository().join("scripts/harness/hosts"))
             .args(["down", self.name])
             .status();
     }

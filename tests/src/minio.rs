@@ -28,7 +28,7 @@ impl<'a> Minio<'a> {
     pub fn start(cluster: &'a Cluster, data: &Path) -> Self {
         fs::create_dir_all(data.join("backups")).expect("the bucket");
         let address = cluster.lab().client().address();
-        let (binary, shown) = (fetched("scripts/tool", "minio"), data.display());
+        let (binary, shown) = (fetched("scripts/fetch/tool", "minio"), data.display());
         let arguments = [
             "MINIO_UPDATE=off".to_owned(),
             "MINIO_BROWSER=off".to_owned(),

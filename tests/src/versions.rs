@@ -94,7 +94,7 @@ impl MixedCluster {
         let khanode = released.binaries().join("khanode");
         assert!(
             khanode.is_file(),
-            "there is no {}: run `scripts/released` first",
+            "there is no {}: run `scripts/fetch/released` first",
             khanode.display()
         );
         Self::boot_lab(name, released, node_lab(hosts, nodes, &bundle()))

@@ -64,7 +64,7 @@ impl NodeBinaries {
                 minor_min: MINOR_MIN,
             });
         }
-        // A changed recipe must not reuse the results of an older one. scripts/node-binaries computes the same name.
+        // A changed recipe must not reuse the results of an older one. scripts/fetch/node-binaries computes the same name.
         let name = format!("{version}-{}", hex::encode(&Sha256::digest(FETCH)[..8]));
         Ok(Self {
             version: version.to_owned(),

@@ -43,13 +43,13 @@ impl Bmc {
         let mut command = Command::new("nsenter");
         command
             .arg(format!("--net={}", netns(client)))
-            .arg(repository().join("scripts/bmc"))
+            .arg(repository().join("scripts/harness/bmc"))
             .args([protocol, &client.address().to_string(), &port.to_string()])
             .arg(directory.path())
             .arg(binaries_dir().join("khactl"))
             .args(["lab", "kill", node.name(), "--name"])
             .arg(cluster.lab().name().as_str());
-        let mut simulator = Running::start("scripts/bmc", command);
+        let mut simulator = Running::start("scripts/harness/bmc", command);
         let options = directory.path().join("options");
         until("the BMC listens", SOON, || {
             (options.exists() || simulator.has_exited()).then_some(())

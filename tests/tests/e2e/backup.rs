@@ -181,7 +181,7 @@ struct Site<'a> {
 impl<'a> Site<'a> {
     fn form(cluster: &'a Cluster, scratch: &TempDir, endpoint: Option<String>) -> Self {
         let share = scratch.path().display().to_string();
-        let tools = fetched("scripts/tool", "age");
+        let tools = fetched("scripts/fetch/tool", "age");
         let keygen = format!("{}/age-keygen", tools.display());
         let key = cluster.sh("client", &keygen);
         for host in cluster.names() {
@@ -303,7 +303,7 @@ fn an_archive_opens_with_standard_tools(site: &Site) {
     let mode = fs::metadata(&archive).expect("it").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     cluster.khactl("cp2", &create).refused_with("KHA0941");
-    let tools = fetched("scripts/tool", "age");
+    let tools = fetched("scripts/fetch/tool", "age");
     let open = format!(
         "PATH={}:$PATH; age -d -i {KEY} {archive} | zstd -d | tar -t",
         tools.display()

@@ -134,7 +134,7 @@ fn spec_of_the_role(variables: &Value) -> String {
         ],
     }]);
     fs::write(&playbook, play.to_string()).unwrap();
-    let mut ansible = Command::new(repository().join("scripts/ansible"));
+    let mut ansible = Command::new(repository().join("scripts/harness/ansible"));
     stdout(
         ansible
             .arg("playbook")

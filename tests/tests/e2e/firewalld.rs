@@ -11,7 +11,7 @@ use khactl_tests::{
 /// Starts firewalld or `firewall-cmd` on a host.
 fn start(cluster: &Cluster, host: &str, command: &[&str]) -> Running {
     let script = repository().join("tests/tests/e2e/firewalld.sh");
-    let tool = fetched("scripts/tool", "firewalld");
+    let tool = fetched("scripts/fetch/tool", "firewalld");
     let mut arguments = vec![
         "--mount",
         script.to_str().unwrap(),

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # firewalld.sh TOOL STATE COMMAND…
-# Runs firewalld or firewall-cmd from `scripts/tool firewalld` in a lab host, with a private D-Bus and khactl's services.
+# Runs firewalld or firewall-cmd from `scripts/fetch/tool firewalld` in a lab host, with a private D-Bus and khactl's services.
 # The directory STATE holds that host's bus and configuration. Run it under `unshare --mount`.
 set -euo pipefail
 

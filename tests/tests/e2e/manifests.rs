@@ -61,10 +61,10 @@ fn a_cluster_behind_nginx_keeps_manifests_applied_and_survives_the_loss_of_a_hos
 }
 
 fn start_nginx(cluster: &Cluster) -> Running {
-    let tool = Command::new(repository().join("scripts/tool"))
+    let tool = Command::new(repository().join("scripts/fetch/tool"))
         .arg("nginx")
         .output()
-        .expect("scripts/tool");
+        .expect("scripts/fetch/tool");
     assert!(tool.status.success(), "{tool:?}");
     let directory = String::from_utf8(tool.stdout).expect("a path");
     let directory = directory.trim();

@@ -103,7 +103,7 @@ fn spec(cluster: &Cluster, issuer: &Value) -> String {
 }
 
 pub(crate) fn provider(cluster: &Cluster, arguments: &[&str]) -> Running {
-    let script = repository().join("scripts/oidc");
+    let script = repository().join("scripts/harness/oidc");
     cluster.start("client", script.to_str().unwrap(), arguments)
 }
 

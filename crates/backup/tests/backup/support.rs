@@ -162,8 +162,8 @@ pub(crate) fn run(command: &mut Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The directory that `scripts/tool` prints.
+/// The directory that `scripts/fetch/tool` prints.
 pub(crate) fn tool(name: &str) -> PathBuf {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tool");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/fetch/tool");
     run(Command::new(script).arg(name)).trim().into()
 }

@@ -1,5 +1,5 @@
 //! A lab node without a cluster: a standalone kubelet runs a static Pod, and the machine is unchanged afterwards.
-//! scripts/machine runs this test on cgroup v2.
+//! scripts/machine/kernel-tests runs this test on cgroup v2.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

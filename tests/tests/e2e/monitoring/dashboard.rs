@@ -47,7 +47,7 @@ impl<'a> Dashboard<'a> {
                 .contains("default-src 'none'")
         );
         let browser = (tier() > Tier::Quick).then(|| {
-            let script = repository().join("scripts/browser");
+            let script = repository().join("scripts/harness/browser");
             let screenshots = concat!(env!("CARGO_TARGET_TMPDIR"), "/dashboard");
             cluster.start(
                 "client",

@@ -18,7 +18,7 @@ pub(crate) struct Prometheus<'a> {
 
 impl<'a> Prometheus<'a> {
     pub(crate) fn start(cluster: &'a Cluster) -> Self {
-        let tools = fetched("scripts/tool", "prometheus");
+        let tools = fetched("scripts/fetch/tool", "prometheus");
         for name in ["prometheus.yml", "rules.yml"] {
             let text = fs::read_to_string(repository().join("monitoring").join(name)).unwrap();
             cluster.write(

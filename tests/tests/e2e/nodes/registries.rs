@@ -100,7 +100,7 @@ impl<'a> Site<'a> {
         );
         let paths = [
             repository().join("tests/tests/e2e/nodes/registries.sh"),
-            fetched("scripts/tool", "registry"),
+            fetched("scripts/fetch/tool", "registry"),
             directory.path().to_owned(),
             node_binaries().join("images/busybox.tar"),
         ]

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Serves a site's registries and its proxy, prints "ready", and runs until it is killed.
-# Arguments: the directory from `scripts/tool registry`, an empty directory, this host's address, an image archive of the lab.
+# Arguments: the directory from `scripts/fetch/tool registry`, an empty directory, this host's address, an image archive of the lab.
 #
 #   registry.test:5000   needs ann's login and a client certificate
 #   mirror.test:5001     needs bob's login

@@ -14,7 +14,7 @@ const INSTALL_RPM: &str = r#"tar -xf rpm.tar --skip-old-files -C / && ldconfig &
 fn the_rpm_is_installed_replaced_and_removed_without_stopping_a_component() {
     let hosts = Hosts::up("e2erpm", 1);
     let package = Packages::build(hosts.scratch(), Version::Current).rpm;
-    let tool = fetched("scripts/tool", "rpm").join("rpm.tar");
+    let tool = fetched("scripts/fetch/tool", "rpm").join("rpm.tar");
     hosts.bring(HOST, &tool, "rpm.tar");
     hosts.sh(HOST, INSTALL_RPM).ok();
     let inventory = hosts.inventory(&[HOST], &json!({ "khactl_package": package.unwrap() }));
