@@ -371,7 +371,6 @@ impl Admin for Fake {
         Err(Status::unimplemented(""))
     }
 
-    /// As khad 0.1.0 answers.
     async fn upgrade_features(
         &self,
         _: Request<khactl_proto::v1::UpgradeFeaturesRequest>,
@@ -816,15 +815,6 @@ fn status_in_every_format() {
     insta::assert_snapshot!(fixture.khactl("status"));
     insta::assert_snapshot!(fixture.khactl("status -o json"));
     insta::assert_snapshot!(fixture.khactl("status -o yaml"));
-}
-
-#[test]
-fn an_agent_without_feature_levels_is_to_be_upgraded() {
-    let output = Fixture::new().khactl("upgrade features");
-    assert!(
-        output.contains("KHA2341") && output.contains("upgrade khad on every host"),
-        "{output}"
-    );
 }
 
 #[test]

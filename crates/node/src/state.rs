@@ -131,7 +131,6 @@ impl Node {
     /// Stores the membership without a reboot request, which must not outlive the leader's intent.
     pub(crate) async fn store_membership(&self, mut membership: Membership) -> Result<()> {
         membership.desired.reboot_from = None;
-        membership.desired.keep_hold_of(&self.current().desired);
         if membership.desired.pulls.is_none() {
             membership.desired.pulls = self.current().desired.pulls;
         }

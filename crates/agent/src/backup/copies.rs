@@ -50,8 +50,7 @@ impl PeerCopies {
         let cause = format!("{}: {}", self.host, error.cause);
         match error.code.as_str() {
             codes::TARGET_NOT_MOUNTED => Error::NotMounted { cause },
-            // Version 0.2.0 reports a full disk with the general code.
-            codes::TARGET_FULL | codes::INSUFFICIENT_DISK_SPACE => Error::TargetFull { cause },
+            codes::TARGET_FULL => Error::TargetFull { cause },
             codes::PEER_CALL_FAILED | codes::TARGET_NOT_FOUND | codes::HOST_REMOVED
                 if self.target == BUILT_IN =>
             {
@@ -67,19 +66,6 @@ impl PeerCopies {
             "its copies can be read only on that host",
         ))
     }
-}
-
-/// Agents up to 0.3.0 keep no lineage, and refuse its paths with these words. Their copies go without it until they are upgraded,
-/// because a restore can rebuild it from the backups.
-fn is_lineage_refused(path: &str, error: &Error) -> bool {
-    let refusals = [
-        "it is not a directory of backups",
-        "it is not the path of a backup",
-    ];
-    path.split('/').nth(1) == Some("lineage")
-        && refusals
-            .iter()
-            .any(|words| error.to_string().contains(words))
 }
 
 fn stalled() -> Status {
@@ -99,10 +85,7 @@ impl Target for PeerCopies {
             directory: directory.to_owned(),
             after: after.to_owned(),
         };
-        let mut pages = match self.step(self.client.clone().list(request)).await {
-            Err(error) if is_lineage_refused(directory, &error) => return Ok(()),
-            answer => answer?.into_inner(),
-        };
+        let mut pages = self.step(self.client.clone().list(request)).await?.into_inner();
         while let Some(page) = self.step(pages.message()).await? {
             for (name, size) in &page.sizes {
                 visit(name, *size);
@@ -151,10 +134,7 @@ impl Target for PeerCopies {
             answer = client.put(ReceiverStream::new(chunks)) => answer.map(drop),
             failure = send => failure,
         };
-        match outcome.map_err(|status| self.failed(&status)) {
-            Err(error) if is_lineage_refused(path, &error) => Ok(()),
-            outcome => outcome,
-        }
+        outcome.map_err(|status| self.failed(&status))
     }
 
     async fn delete(&self, paths: &[String]) -> Result<(), Error> {

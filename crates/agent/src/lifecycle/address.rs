@@ -159,8 +159,9 @@ async fn record(agent: &Agent, cluster: &Cluster) -> Result<(), AgentError> {
             CONTEXT,
             "no leader has confirmed it",
             format!(
-                "{}. A new address is recorded only while a majority of the hosts has kept its addresses and runs khad 0.2.0 or \
-                 later. If the other hosts are permanently lost, run `khactl recover` on this host",
+                "{}. A new address is recorded only while a majority of the hosts has kept its \
+                 addresses. If the other hosts are permanently lost, run `khactl recover` on this \
+                 host",
                 previous_addresses(&state)
             ),
         )),

@@ -384,7 +384,7 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
     let policies = match [present, next].map(|spec| spec.addons.has_network_policy()) {
         [false, true] => Some("every existing NetworkPolicy takes effect".to_owned()),
         [true, false] => Some(
-            "NetworkPolicies are no longer enforced; reboot the nodes that run khactl 0.4.0 or earlier, because they keep the last rules".to_owned(),
+            "NetworkPolicies are no longer enforced".to_owned(),
         ),
         _ => None,
     };

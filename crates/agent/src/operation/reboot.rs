@@ -41,10 +41,8 @@ pub(crate) async fn run(
     require_level(member).await?;
     // Only the leader knows which hosts it cannot ask whether they need a reboot.
     if request.if_required {
-        match cancellation::preparing(Box::pin(plan(member, request))).await {
-            Err(error) if error.code == codes::CLIENT_VERSION_MISMATCH => {}
-            planned => warn_of_skipped(&progress, &planned?).await,
-        }
+        let planned = cancellation::preparing(Box::pin(plan(member, request))).await?;
+        warn_of_skipped(&progress, &planned).await;
     }
     let message = v1::BeginRebootRequest {
         reboot: Some(request.clone()),
@@ -97,23 +95,14 @@ pub(crate) async fn plan(
 ) -> Result<v1::RebootPlan, AgentError> {
     require_level(member).await?;
     let own = member.cluster.record.host_name.as_str();
-    let answer = on_leader(
+    on_leader(
         &member.cluster,
         CONTEXT,
         move || async move { Ok(check(member, own, request).await?.0) },
         request,
         |mut leader, call| async move { Ok(leader.plan_reboot(call).await?.into_inner()) },
     )
-    .await;
-    match answer {
-        Err(error) if error.kind == tonic::Code::Unimplemented => Err(AgentError::new(
-            codes::CLIENT_VERSION_MISMATCH,
-            CONTEXT,
-            "the leader's khad is too old for a dry run",
-            "upgrade khad on the leader; nothing was rebooted",
-        )),
-        other => other,
-    }
+    .await
 }
 
 /// Checked before the leader is asked, because an older leader does not implement the calls.

@@ -38,8 +38,8 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Has each host inspect the `files` that its role uses. If an encryption config is among them, every host must respond, including
-    /// witnesses and hosts being removed: an older agent that became leader would roll the change back.
+    /// Has each host inspect the `files` that its role uses. If an encryption config is among
+    /// them, every host must respond, including witnesses and hosts being removed.
     pub(crate) async fn of(
         cluster: &Cluster,
         state: &ClusterState,
@@ -112,9 +112,6 @@ async fn inspect_on(
         .await
     {
         Ok(answer) => serde_json::from_str(&answer.into_inner().json).map_err(|e| e.to_string()),
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            Err("its khad is older than 0.2.0".to_owned())
-        }
         Err(_) => Err("it does not respond".to_owned()),
     }
 }

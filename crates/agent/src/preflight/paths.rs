@@ -263,7 +263,7 @@ mod tests {
         };
         let lost = explained(r#"{"lost":{"mtu":1500,"passes":1450}}"#);
         assert!(lost.cause.contains("had 1450 bytes"), "{lost}");
-        // The form that an older agent sends.
+        // No size that passes is known.
         let lost = explained(r#"{"lost":{"mtu":1500}}"#);
         assert!(lost.cause.ends_with("(KHA1132)"), "{lost}");
         assert!(explained(r#""silent""#).advice.contains("MTU"));

@@ -1,14 +1,12 @@
 //! Preconditions for rolling out changed arguments: their files are usable on every host, and no stored data becomes unreadable.
 
 use khactl_errors::codes;
-use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
-use khactl_model::spec::{ClusterSpec, ValidSpec};
+use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, READ_KEYS};
 use khactl_plan::spec::argument_files::{FileUse, states, uses};
 use khactl_plan::spec::encryption::{self, EncryptionConfig, Stored};
-use khactl_plan::spec::features::hosts_below;
-use khactl_plan::{restarted_components, storage_flag_changed};
+use khactl_plan::restarted_components;
 use std::collections::BTreeSet;
 
 use crate::error::{AgentError, host_error};
@@ -19,8 +17,6 @@ use crate::state::cluster::Cluster;
 use crate::state::current_spec::running_specs;
 use crate::state::etcd_client;
 use crate::state::member::Member;
-use crate::status::cluster_status;
-use crate::time;
 
 /// Checks a spec whose arguments are about to be rolled out. Returns warnings for the operator.
 ///
@@ -46,18 +42,6 @@ pub(crate) async fn check(
     let survey = Survey::of(&member.cluster, state, &inspected).await;
     survey.refuse_faults(context, &wanted)?;
     let mut warnings = Vec::from_iter(survey.warning());
-    if let Some(flag) = running
-        .iter()
-        .find_map(|spec| storage_flag_changed(spec, next))
-    {
-        let older = hosts_below(&cluster_status::of_cluster(member).await, 1);
-        if state.feature_level == 0 && !older.is_empty() {
-            warnings.push(format!(
-                "--{flag} may alter stored data, and khad 0.1.0 would still roll it back on a failure while it leads: {}",
-                older.join(", ")
-            ));
-        }
-    }
     if !inspected.iter().any(FileUse::is_encryption_config) {
         return Ok(warnings);
     }
@@ -117,37 +101,6 @@ pub(crate) async fn check(
         );
     }
     Ok(warnings)
-}
-
-/// Checks, on the leader, a command that another agent has forwarded.
-///
-/// # Errors
-/// The command changes encryption and comes from an agent at feature level 0, which has not validated it.
-pub(crate) fn check_forwarded(
-    cluster: &Cluster,
-    caller: &str,
-    command: &Command,
-) -> Result<(), AgentError> {
-    let (Command::ChangeArguments { yaml, .. } | Command::SetSpec { yaml, .. }) = command else {
-        return Ok(());
-    };
-    let state = cluster.state();
-    let reports = cluster.reports().aged(time::boot_ms());
-    let report = state
-        .hosts
-        .get(caller)
-        .and_then(|host| reports.get(&host.id));
-    let checked =
-        state.feature_level > 0 || report.is_some_and(|(report, _)| report.feature_level > 0);
-    let differs = |next: ValidSpec| {
-        let present = state.readable_spec();
-        present.is_some_and(|present| khactl_plan::encryption_differs(&present, &next))
-    };
-    if !checked && ClusterSpec::parse_stored(yaml).is_ok_and(differs) {
-        let host = format!("{caller} (its khad is older than 0.2.0)");
-        return Err(unchecked("change the cluster's spec", &host));
-    }
-    Ok(())
 }
 
 fn encryption_file(spec: &ValidSpec) -> Option<FileUse> {

@@ -70,9 +70,6 @@ async fn faults_on(cluster: &Cluster, host: &Host, next: &ValidSpec) -> Vec<Stri
     let request = time::within(HOST_TIMEOUT, v1::CheckVipsRequest { spec_yaml });
     match cluster.peer(host.agent_address()).check_vips(request).await {
         Ok(answer) => answer.into_inner().faults,
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            vec!["its khad is older than 0.2.0".to_owned()]
-        }
         Err(_) => vec!["its khad does not respond".to_owned()],
     }
 }

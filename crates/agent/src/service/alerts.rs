@@ -154,17 +154,13 @@ async fn follow_sender(member: &Member) -> Sender {
                     member
                         .monitoring
                         .alerts
-                        .send_modify(|own| own.follow(ledger));
+                        .send_replace(ledger);
                 }
                 return if answer.leading {
                     Sender::Leader
                 } else {
                     Sender::LowerId
                 };
-            }
-            // A cluster with an older agent has no receivers.
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                return Sender::Leader;
             }
             _ => {}
         }

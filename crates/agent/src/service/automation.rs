@@ -73,8 +73,8 @@ async fn ask(member: &Member, host: &Host, pause: &Pause) -> Answer {
     if host.id == member.cluster.record.host_id {
         return sync(member, pause).await;
     }
-    let missing = |state: &str| Answer {
-        host: HostState::new(&host.name, state, Vec::new()),
+    let unreachable = || Answer {
+        host: HostState::new(&host.name, HostState::UNREACHABLE, Vec::new()),
         ..Answer::default()
     };
     let mut peer = member.cluster.peer(host.agent_address());
@@ -83,11 +83,8 @@ async fn ask(member: &Member, host: &Host, pause: &Pause) -> Answer {
     };
     match tokio::time::timeout(PEER_TIMEOUT, peer.sync_automation(request)).await {
         Ok(Ok(answer)) => serde_json::from_str(&answer.get_ref().json)
-            .unwrap_or_else(|_| missing(HostState::UNSUPPORTED)),
-        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-            missing(HostState::UNSUPPORTED)
-        }
-        _ => missing(HostState::UNREACHABLE),
+            .unwrap_or_else(|_| unreachable()),
+        _ => unreachable(),
     }
 }
 

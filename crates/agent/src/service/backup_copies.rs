@@ -121,7 +121,7 @@ impl BackupCopies for BackupCopiesService {
     ) -> Result<Response<v1::DeleteCopiesResponse>, Status> {
         let request = request.into_inner();
         let directory = self.directory(&request.target, &request.paths)?;
-        // A request without paths is a probe. Version 0.2.0 accepts it and does nothing.
+        // A request without paths is a probe.
         let deleted = if request.paths.is_empty() {
             directory.probe(&self.cluster.record.cluster_id).await
         } else {

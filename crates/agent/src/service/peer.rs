@@ -19,7 +19,7 @@ use crate::net;
 use crate::operation::{fence, maintenance, remove, restart};
 use crate::pki::issue;
 use crate::preflight;
-use crate::preflight::{argument_files, rollout, vip_change};
+use crate::preflight::{argument_files, vip_change};
 use crate::reconcile::early_election;
 use crate::reconcile::health::handover;
 use crate::state::agent::Agent;
@@ -84,7 +84,6 @@ impl Peer for PeerService {
             AgentError::new(codes::ENTRY_UNDECODABLE, context, error, "upgrade khad")
         })?;
         features::check(&self.member.cluster, context, &entry.command).await?;
-        rollout::check_forwarded(&self.member.cluster, &caller, &entry.command)?;
         entry.actor = actor_of(&caller, entry.actor);
         entry.at_ms = time::wall_ms();
         let answer = self

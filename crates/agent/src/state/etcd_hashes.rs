@@ -145,7 +145,7 @@ pub(crate) async fn prefetch_own(config: &Config) {
     }
 }
 
-/// If the host's agent is down, slow or older, its member hashes from the disk.
+/// If the host's agent is down or slow, its member hashes from the disk.
 async fn prefetch(cluster: &Cluster, host: &Host, limit: Duration) {
     let read = async {
         if host.id == cluster.record.host_id {

@@ -43,8 +43,6 @@ pub(crate) async fn list(member: &Member) -> Result<v1::ListNodesResponse, Agent
     let request = time::within(LEADER_TIMEOUT, v1::ListNodesRequest {});
     match member.cluster.peer(leader).list_nodes(request).await {
         Ok(answer) => Ok(answer.into_inner()),
-        // An older leader means a feature level without nodes.
-        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(response(&[])),
         Err(status) => Err(AgentError::from_status(CONTEXT, &status)),
     }
 }

@@ -38,8 +38,6 @@ pub(crate) async fn list(
         .await
     {
         Ok(answer) => Ok(answer.into_inner()),
-        // An older leader means feature level 0, where there are no sets.
-        Err(status) if status.code() == tonic::Code::Unimplemented => list_here(member, name).await,
         Err(status) => Err(AgentError::from_status(CONTEXT, &status)),
     }
 }

@@ -87,7 +87,7 @@ impl VipClient {
         }
     }
 
-    /// Replaces the ports of Services, and returns their state. An older khavip answers `Unimplemented`.
+    /// Replaces the ports of Services, and returns their state.
     pub(crate) async fn configure_services(
         &self,
         request: v1::VipServicesRequest,

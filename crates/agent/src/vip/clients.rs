@@ -73,7 +73,7 @@ async fn send(cluster: &Cluster, index: usize, mut latest: watch::Receiver<v1::V
             host.filter(|host| host.id != cluster.record.host_id && host.role != Role::Witness)
         {
             let list = latest.borrow_and_update().clone();
-            // An older agent does not know the call. The next list replaces one that was lost.
+            // The next list replaces one that was lost.
             let _unsent = timeout(
                 SEND_TIMEOUT,
                 cluster.peer(host.agent_address()).share_clients(list),

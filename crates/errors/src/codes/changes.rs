@@ -74,7 +74,7 @@ sections! {
              host, or differs between hosts that must agree. Nothing was changed.",
             "Fix the named path on the named host.";
         ENCRYPTION_CHANGE_UNCHECKED = "KHA2334",
-            "A change to encryption cannot be checked on a host that is unreachable or runs khad 0.1.0.",
+            "A change to encryption cannot be checked on a host that is unreachable.",
             "Start or upgrade khad there, or remove a host that is permanently lost.";
         ENCRYPTION_KEY_IN_USE = "KHA2335",
             "The change would remove an encryption provider or key that is still in use, or the keys in use cannot be determined.",

@@ -92,9 +92,9 @@ sections! {
             "khactl cannot issue a kubeconfig in `mode: external`, because it does not have the API servers' CA.",
             "Use the existing kubeconfig (kubeadm: `/etc/kubernetes/admin.conf`) with the VIP and balancer port as the server.";
         KUBECONFIG_REQUEST_INVALID = "KHA2052",
-            "The kubeconfig's user, group or lifetime is invalid, or khad is too old to issue such a certificate.",
+            "The kubeconfig's user, group or lifetime is invalid.",
             "Use names of at most 253 bytes without control characters or surrounding spaces, and a `--ttl` from 1s to 8760h. \
-             Names must not begin with `khactl:admin:`. Upgrade an older khad.";
+             Names must not begin with `khactl:admin:`.";
         KUBECONFIG_WITHOUT_ISSUER = "KHA2053",
             "`khactl kubeconfig --oidc` found no issuer in the spec.",
             "Add [`spec.authentication.oidc`](operating/oidc.md).";

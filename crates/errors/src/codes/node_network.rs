@@ -39,9 +39,8 @@ sections! {
             "khanode cannot probe the pod network, so a fault of it may go unnoticed.",
             "Run khanode as root, with the capabilities `CAP_NET_RAW` and `CAP_SYS_ADMIN`, and access to packet sockets.";
         OVERLAY_FIELD_IGNORED = "KHA4311",
-            "A node's agent is too old for `spec.nodes.vxlanPort`, so its Pods cannot reach those \
-             of other nodes. Or it is too old for `spec.nodes.blockExternal`, so other machines \
-             can reach every Pod through it.",
+            "A node's agent is too old for `spec.nodes.blockExternal`, so other machines can reach \
+             every Pod through it.",
             "Upgrade the khactl package on the node.";
         SERVICE_RANGE_OVERLAPS = "KHA4312",
             "A network or route of the host lies in the Service range. A Service can get an address of that network, which Pods and \

@@ -11,9 +11,6 @@ sections! {
         NODE_FILES_NOT_STORED = "KHA4801",
             "The cluster no longer stores the registries' or the proxy's files of that spec revision. It keeps those of ten revisions.",
             "Put the files on a member, and run `khactl config apply` there.";
-        NODE_STATUS_IGNORES_PULLS = "KHA4802",
-            "A node's agent is too old for `spec.nodes.registries` and `spec.nodes.proxy`, and pulls images without them.",
-            "Upgrade the khactl package on the node.";
         NODE_HOST_REGISTRY_CONFLICT = "KHA4803",
             "A node has a `hosts.toml` in `/etc/containerd/certs.d` for a registry whose mirrors or certificates the spec sets. The spec applies.",
             "Move the file's settings into `spec.nodes.registries` and delete the file, or remove them from the spec.";

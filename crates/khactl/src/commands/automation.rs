@@ -93,10 +93,6 @@ fn warnings(overview: &Overview) -> Vec<String> {
                 members(HostState::UNREACHABLE),
             ),
             (
-                "these members run an older khad, which cannot pause",
-                members(HostState::UNSUPPORTED),
-            ),
-            (
                 "these members are not paused; check their clocks",
                 members(HostState::ACTIVE),
             ),
@@ -110,10 +106,6 @@ fn warnings(overview: &Overview) -> Vec<String> {
             (
                 "these members do not answer, and may be paused",
                 members(HostState::UNREACHABLE),
-            ),
-            (
-                "these members run an older khad, which does not report its actions",
-                members(HostState::UNSUPPORTED),
             ),
             (
                 "these members are still paused; check their clocks",
@@ -221,7 +213,7 @@ mod tests {
             members: vec![
                 HostState::new("cp1", HostState::PAUSED, vec![held]),
                 HostState::new("cp2", HostState::UNREACHABLE, Vec::new()),
-                HostState::new("cp3", HostState::UNSUPPORTED, Vec::new()),
+                HostState::new("cp3", HostState::ACTIVE, Vec::new()),
             ],
             nodes: vec![HostState::new("w1", HostState::UNCONFIRMED, Vec::new())],
             ..Overview::default()

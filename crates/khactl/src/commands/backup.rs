@@ -11,16 +11,14 @@ mod restore;
 mod source;
 
 use khactl_errors::codes;
-use khactl_proto::v1::{DrillRequest, ListBackupsRequest};
+use khactl_proto::v1::DrillRequest;
 use serde::de::DeserializeOwned;
-use tonic::Code;
 
 use crate::cli::{BackupCommand, BackupDrillArgs};
 use crate::commands::operation;
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::refusal::failure;
 
 pub(super) async fn run(
     agent: &Agent,
@@ -38,17 +36,6 @@ pub(super) async fn run(
         BackupCommand::Credentials(command) => credentials::run(agent, command, output).await,
         BackupCommand::Key { out } => key::run(agent, out.as_deref(), output).await,
         BackupCommand::Keygen { out } => keygen::run(out, output),
-    }
-}
-
-/// Refuses an agent that predates backups. It would ignore the import fields of `init` and create an empty cluster.
-pub(super) async fn require_support(agent: &Agent, context: &str) -> Result<(), Failure> {
-    let mut client = agent.backups().await?;
-    match client.list(ListBackupsRequest {}).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            Err(failure(agent, context, &status))
-        }
-        _ => Ok(()),
     }
 }
 

@@ -1,6 +1,5 @@
 //! `khactl upgrade features`.
 
-use khactl_errors::codes;
 use khactl_proto::v1::{UpgradeFeaturesRequest, UpgradeFeaturesResponse};
 use serde::Serialize;
 
@@ -103,16 +102,8 @@ pub(super) async fn run(
 async fn ask(agent: &Agent, dry_run: bool) -> Result<UpgradeFeaturesResponse, Failure> {
     let mut admin = agent.connect().await?;
     let answer = admin.upgrade_features(UpgradeFeaturesRequest { dry_run });
-    match answer.await {
-        Ok(answer) => Ok(answer.into_inner()),
-        Err(status) if status.code() == tonic::Code::Unimplemented => Err(Failure::new(
-            codes::FEATURE_LEVEL_UNSUPPORTED,
-            CONTEXT,
-            "the connected khad is older than 0.2.0",
-            "upgrade khad on every host, then run `khactl upgrade features`",
-        )),
-        Err(status) => Err(failure(agent, CONTEXT, &status)),
-    }
+    let answer = answer.await.map_err(|status| failure(agent, CONTEXT, &status))?;
+    Ok(answer.into_inner())
 }
 
 #[cfg(test)]

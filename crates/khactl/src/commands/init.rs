@@ -15,7 +15,7 @@ use khactl_proto::v1::{
 
 use crate::cli::{DEFAULT_KUBERNETES, Format, InitArgs};
 use crate::commands::new_spec::{self, Bundle, NewSpec};
-use crate::commands::{backup, bundle, input, operation, spec_file};
+use crate::commands::{bundle, input, operation, spec_file};
 use crate::connection::Agent;
 use crate::failure::{self, Failure};
 use crate::output::{Output, line, warn};
@@ -112,9 +112,6 @@ async fn create(agent: &Agent, args: &InitArgs, output: Output) -> Result<(), Fa
         kubeadm_directory: absolute(args.from_kubeadm.as_deref())?,
         etcd_snapshot: absolute(args.etcd_snapshot.as_deref())?,
     };
-    if args.from_kubeadm.is_some() {
-        backup::require_support(agent, "import a kubeadm cluster").await?;
-    }
     let last = args.no_wait.then_some(INIT_ON_RECORD);
     let outcome = if let Some((chain_pem, key_pem)) = ca {
         let mut client = agent.keys().await?;

@@ -4,7 +4,6 @@ mod merge;
 
 use std::time::Duration;
 
-use khactl_errors::codes;
 use khactl_model::state::IssuedKubeconfig;
 use khactl_proto::v1::{KubeconfigRequest, ListKubeconfigsRequest, OidcKubeconfigRequest};
 use serde::Serialize;
@@ -70,16 +69,6 @@ pub(super) async fn run(
         .await
         .map_err(|status| failure(agent, "create a kubeconfig", &status))?
         .into_inner();
-    // An older agent ignores the new fields, and answers with the administrator's certificate.
-    if answer.expires_at_ms == 0 && (args.group.is_some() || ttl.is_some()) {
-        let cause = "the connected khad is older than 0.2.0, and cannot issue such a certificate";
-        return Err(Failure::new(
-            codes::KUBECONFIG_REQUEST_INVALID,
-            "create a kubeconfig",
-            cause,
-            "upgrade khad on that host",
-        ));
-    }
     for warning in &answer.warnings {
         warn(warning);
     }

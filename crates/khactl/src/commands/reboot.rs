@@ -47,20 +47,11 @@ pub(super) async fn run(agent: &Agent, args: &RebootArgs, output: Output) -> Res
 /// Asks only if the reboot passes its checks, and would begin.
 async fn ask(agent: &Agent, request: &RebootRequest) -> Result<(), Failure> {
     let answer = agent.hosts().await?.plan_reboot(request.clone()).await;
-    let what = match answer.map_err(|status| refusal::failure(agent, "reboot", &status)) {
-        Ok(plan) if plan.get_ref().operation != 0 || plan.get_ref().hosts.is_empty() => {
-            return Ok(());
-        }
-        Ok(plan) => format!(
-            "This drains and reboots, in this order: {}",
-            plan.get_ref().hosts.join(", ")
-        ),
-        // An older agent can reboot, but has no plan.
-        Err(failure) if failure.code == codes::CLIENT_VERSION_MISMATCH => {
-            "This drains and reboots the hosts in turn".to_owned()
-        }
-        Err(failure) => return Err(failure),
-    };
+    let plan = answer.map_err(|status| refusal::failure(agent, "reboot", &status))?.into_inner();
+    if plan.operation != 0 || plan.hosts.is_empty() {
+        return Ok(());
+    }
+    let what = format!("This drains and reboots, in this order: {}", plan.hosts.join(", "));
     confirm(agent, "reboot", &what, "yes").await
 }
 

@@ -2,7 +2,6 @@
 
 use std::io::{self, IsTerminal};
 
-use khactl_errors::codes;
 use khactl_proto::v1::RecoverRequest;
 
 use crate::cli::RecoverArgs;
@@ -19,10 +18,9 @@ pub(super) async fn run(agent: &Agent, args: &RecoverArgs, output: Output) -> Re
             let answer = client.check_recovery(RecoverRequest {});
             operation::follow("recover", agent, answer, args.timeout, output).await
         };
-        // A script without `--yes` always gets the same code, and an older agent checks only during the recovery.
+        // A script without `--yes` always gets the same code.
         if let Err(failure) = check.await
             && io::stdin().is_terminal()
-            && failure.code != codes::CLIENT_VERSION_MISMATCH
         {
             return Err(failure);
         }

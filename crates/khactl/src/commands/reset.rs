@@ -150,7 +150,7 @@ async fn reset_node(
     }
 }
 
-/// The agent's warning about data that would be lost. An older, stopped or hung agent gives none.
+/// The agent's warning about data that would be lost. A stopped or hung agent gives none.
 async fn warning(agent: &Agent) -> Option<String> {
     let ask = async {
         let mut client = agent.maintenance().await.ok()?;

@@ -98,14 +98,10 @@ async fn create(agent: &Agent, args: &TokenCreateArgs, output: Output) -> Result
         discovery_kubeconfig: answer.discovery_kubeconfig,
         warnings: answer.warnings,
     };
-    // An older agent sends no command.
-    let command = match created.join_command.as_str() {
-        "" => format!("khactl join THIS-HOST:9443 --token {}", created.token),
-        command => command.to_owned(),
-    };
+    let command = &created.join_command;
     let whole = reusable || args.print_join_command;
     output.show(&created, || {
-        if whole { &command } else { &created.token }.clone()
+        if whole { command } else { &created.token }.clone()
     })?;
     let until = &created.expires_at;
     if reusable && output.format == Format::Table {

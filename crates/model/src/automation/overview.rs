@@ -47,8 +47,6 @@ impl HostState {
     pub const ACTIVE: &str = "active";
     pub const PAUSED: &str = "paused";
     pub const UNREACHABLE: &str = "unreachable";
-    /// A member's agent is too old to pause.
-    pub const UNSUPPORTED: &str = "unsupported";
     /// A node has not confirmed the pause, or no leader knows its state.
     pub const UNCONFIRMED: &str = "unconfirmed";
 

@@ -61,7 +61,7 @@ pub struct Desired {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsettled_restore: Option<String>,
     /// Whether the kubelet must not run during that restore, whatever consent the boot has. Running containers are left alone.
-    /// `None` from a leader that does not know: see [`Self::keep_hold_of`].
+    /// `None` unless a restore is unsettled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold_kubelet: Option<bool>,
     /// `spec.repair.automatic`, from feature level 3: khanode may rebuild containerd's state by itself.
@@ -93,13 +93,6 @@ impl Desired {
 
     pub fn holds_kubelet(&self) -> bool {
         self.hold_kubelet == Some(true)
-    }
-
-    /// An older leader that takes over releases a kubelet only by ending the restore.
-    pub fn keep_hold_of(&mut self, earlier: &Self) {
-        if self.unsettled_restore == earlier.unsettled_restore {
-            self.hold_kubelet = self.hold_kubelet.or(earlier.hold_kubelet);
-        }
     }
 }
 
@@ -252,9 +245,9 @@ pub struct NodeReport {
     pub reboot_required: bool,
     /// khanode has a reboot command.
     pub can_reboot: bool,
-    /// khanode knows [`Desired::pulls`].
+    /// Always true. A leader of 0.7.0 requires it.
     pub applies_pulls: bool,
-    /// khanode knows [`NetworkConfig::vxlan_port`].
+    /// Always true. A leader of 0.7.0 requires it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub applies_vxlan_port: bool,
     /// khanode knows [`NetworkConfig::block_external`].
@@ -267,7 +260,8 @@ pub struct NodeReport {
     pub config_id: String,
     /// The newest [`NodeConfig::id`] whose bundle is on the node.
     pub fetched_id: String,
-    /// The newest [`NodeConfig::id`] whose bundle's images containerd has. `None` from an agent that imports them only in its turn.
+    /// The newest [`NodeConfig::id`] whose bundle's images containerd has.
+    /// It is always present, because a leader of 0.7.0 requires that.
     pub imported_id: Option<String>,
     /// The [`NodeConfig::id`] on which containerd or the kubelet failed, so that the node has returned to `config_id`; otherwise empty.
     pub rejected_id: String,
@@ -290,7 +284,7 @@ pub struct NodeReport {
     pub shutting_down: bool,
     /// It has obeyed [`Desired::stop`].
     pub stopped: bool,
-    /// `None` from an agent that cannot tell.
+    /// It is always present, because a leader of 0.7.0 requires that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stateful_pods: Option<StatefulPods>,
     pub problems: Vec<Problem>,
@@ -325,25 +319,6 @@ pub struct StatefulPods {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_older_leader_keeps_a_kubelet_held_until_the_restore_ends() {
-        let desired = |restore: Option<&str>, hold_kubelet| Desired {
-            unsettled_restore: restore.map(str::to_owned),
-            hold_kubelet,
-            ..Desired::default()
-        };
-        for (restore, hold, holds) in [
-            (Some("a"), None, true),
-            (Some("a"), Some(false), false),
-            (Some("b"), None, false),
-            (None, None, false),
-        ] {
-            let mut next = desired(restore, hold);
-            next.keep_hold_of(&desired(Some("a"), Some(true)));
-            assert_eq!(next.holds_kubelet(), holds, "{restore:?} {hold:?}");
-        }
-    }
 
     #[test]
     fn unknown_and_missing_fields_are_tolerated() {

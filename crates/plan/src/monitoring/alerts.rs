@@ -13,8 +13,6 @@ use crate::redact::without_quote;
 
 /// Alertmanager resolves an alert that is not repeated.
 const REPEAT_MS: i64 = 60_000;
-/// Agents that support this feature level know subjects.
-const SUBJECTS_LEVEL: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -67,21 +65,11 @@ pub(super) fn is_of_backup_host(code: &str) -> bool {
     )
 }
 
-/// Whether two problems can be the same. One without a subject may come from an older agent, and stands for every subject.
+/// Whether two problems can be the same. One without a subject stands for every subject.
 fn overlap(one: &Problem, other: &Problem) -> bool {
     one.code == other.code
         && (one.host == other.host || is_of_backup_host(&one.code))
         && (one.subject == other.subject || one.subject.is_empty() || other.subject.is_empty())
-}
-
-/// Whether every host could take over an alert with a subject; `None` if that depends on a host that does not report.
-fn knows_subjects(status: &ClusterStatus) -> Option<bool> {
-    let levels = || status.hosts.iter().map(|host| host.feature_level);
-    if levels().flatten().any(|level| level < SUBJECTS_LEVEL) {
-        return Some(false);
-    }
-    (status.feature_level >= SUBJECTS_LEVEL || levels().all(|level| level.is_some()))
-        .then_some(true)
 }
 
 /// All alerts, by key.
@@ -91,17 +79,16 @@ pub struct Ledger {
     alerts: BTreeMap<String, Alert>,
     /// It has alerts that were sent without a leader, and that no leader knows of yet.
     pub unreported: bool,
-    /// Whether new alerts get a subject; `None` in a ledger of 0.2.0.
-    by_subject: Option<bool>,
 }
 
-/// Hides the alerts with a subject from 0.2.0, which would resolve them under another alert's fingerprint, and never stop resending that.
+/// The form in which hosts store and exchange the ledger.
 #[derive(Serialize, Deserialize)]
 struct StoredLedger {
     alerts: BTreeMap<String, Alert>,
     #[serde(default)]
     with_subject: BTreeMap<String, Alert>,
     unreported: bool,
+    /// Without it, 0.7.0 assumes that the sender does not know subjects.
     by_subject: Option<bool>,
 }
 
@@ -113,7 +100,7 @@ impl From<Ledger> for StoredLedger {
             alerts,
             with_subject,
             unreported: ledger.unreported,
-            by_subject: ledger.by_subject,
+            by_subject: Some(true),
         }
     }
 }
@@ -127,17 +114,13 @@ impl From<StoredLedger> for Ledger {
                 .chain(stored.with_subject)
                 .collect(),
             unreported: stored.unreported,
-            by_subject: stored.by_subject,
         }
     }
 }
 
 impl Ledger {
     /// Returns the key of the problem's alert, and adds a pending one if there is none.
-    fn open(&mut self, mut problem: Problem, now_ms: i64) -> String {
-        if self.by_subject != Some(true) {
-            problem.subject.clear();
-        }
+    fn open(&mut self, problem: Problem, now_ms: i64) -> String {
         let ongoing = self.alerts.values().find(|alert| {
             alert.phase != Phase::Resolved
                 && alert.problem.subject == problem.subject
@@ -168,7 +151,6 @@ impl Ledger {
         after_ms: i64,
         now_ms: i64,
     ) -> Vec<Event> {
-        self.by_subject = Some(knows_subjects(status).or(self.by_subject).unwrap_or(false));
         let opened: BTreeSet<String> = status
             .problems
             .iter()
@@ -310,15 +292,6 @@ impl Ledger {
         })
     }
 
-    /// Copies the sender's ledger. If the sender does not know subjects, the alerts that have one are kept for its successor.
-    pub fn follow(&mut self, sender: Self) {
-        let mut own = std::mem::replace(self, sender).alerts;
-        if self.by_subject.is_none() {
-            own.retain(|_, alert| !alert.problem.subject.is_empty());
-            self.alerts.append(&mut own);
-        }
-    }
-
     /// Takes over the alerts that another host has sent while it had no leader.
     pub fn adopt(&mut self, other: Self) {
         self.unreported |= other.unreported;
@@ -349,7 +322,6 @@ impl Ledger {
                 .collect()
         };
         self.unreported != other.unreported
-            || self.by_subject != other.by_subject
             || lasting(self) != lasting(other)
     }
 }

@@ -4,7 +4,6 @@ use khactl_model::nodes::{NODE_SILENT_MS, NodeConfigs, NodeFacts};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::ClusterState;
 
-use super::node_rollout::{was_aborted, was_updated};
 use crate::nodes::has_kubelet;
 
 /// Why the add-ons have to wait for the images of the node configurations `configs`, if they do.
@@ -33,21 +32,9 @@ pub fn lacking_images(
             silent.push(name);
             continue;
         };
-        match &report.imported_id {
-            // A node without a configuration starts with the spec's.
-            _ if report.config_id.is_empty() => {}
-            Some(imported) if imported != config => {
-                return Some(format!("{name} has not imported them yet"));
-            }
-            None if report.config_id != config
-                && !was_aborted(state, name, config)
-                && !was_updated(state, name, config) =>
-            {
-                return Some(format!(
-                    "the older node agent of {name} imports them only when it is updated"
-                ));
-            }
-            _ => {}
+        // A node without a configuration starts with the spec's.
+        if !report.config_id.is_empty() && report.imported_id.as_deref() != Some(config) {
+            return Some(format!("{name} has not imported them yet"));
         }
     }
     let is_new_leader =

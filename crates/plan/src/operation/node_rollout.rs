@@ -66,7 +66,7 @@ fn is_needed(cx: &ClusterCx<'_>, aborted: bool) -> bool {
 
 /// Whether the node's last turn updated it to `config`. Its reports then begin no rollout, because they may be false. A rollout in
 /// which a node rejected `config` does not count: only an operator ends it.
-pub(super) fn was_updated(state: &ClusterState, name: &str, config: &str) -> bool {
+fn was_updated(state: &ClusterState, name: &str, config: &str) -> bool {
     let turn = state.nodes.turns.get(name);
     turn.filter(|turn| turn.is_finished_update())
         .and_then(|turn| state.operations.get(&turn.operation))
@@ -92,7 +92,7 @@ fn aborted(state: &ClusterState) -> Option<&Operation> {
 }
 
 /// Whether the last rollout would have updated the node to `config`, and was aborted.
-pub(super) fn was_aborted(state: &ClusterState, name: &str, config: &str) -> bool {
+fn was_aborted(state: &ClusterState, name: &str, config: &str) -> bool {
     aborted(state).is_some_and(|rollout| config_of(rollout, state, name) == config)
 }
 
@@ -234,11 +234,6 @@ fn has_failed(cx: &ClusterCx<'_>, id: u64, config: &str, name: &str) -> bool {
     }
 }
 
-/// Whether the node agent is from a release that would ignore a part of `config`, and still report its id.
-fn would_ignore(report: &NodeReport, config: &NodeConfig) -> bool {
-    report.imported_id.is_none() && (config.containerd.is_some() || !config.kubelet_args.is_empty())
-}
-
 fn begin_next(cx: &ClusterCx<'_>, id: u64) -> Step {
     // A node that has rejected its configuration goes first, so that no other is drained in vain. An unhealthy one is next, because
     // that configuration may be its fix, as it may for one whose workloads have not recovered. The others follow pool by pool.
@@ -247,7 +242,6 @@ fn begin_next(cx: &ClusterCx<'_>, id: u64) -> Step {
         .filter(|(name, ..)| node_turns::turn_of(cx, id, name).is_none())
         .min_by_key(|(name, report, config)| {
             (
-                would_ignore(report, config),
                 report.fetched_id != config.id,
                 report.rejected_id != config.id,
                 report.healthy,
@@ -265,14 +259,6 @@ fn begin_next(cx: &ClusterCx<'_>, id: u64) -> Step {
         return Step::wait_for(unheard.map(|name| node_turns::silent(name)))
             .then(|| evicted::recovered(cx, id, None));
     };
-    if would_ignore(report, config) {
-        return Step::Wait(
-            format!(
-                "the node agent of {name} is too old for its new settings; upgrade khactl there"
-            ),
-            None,
-        );
-    }
     if report.fetched_id != config.id {
         return Step::Wait(format!("{name} is fetching the node bundle"), None);
     }

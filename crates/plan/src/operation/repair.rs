@@ -19,7 +19,7 @@ use crate::cluster::membership::quorum::Group;
 use crate::cluster::step::{Intent, Step};
 use crate::cluster::{alarms, etcd_members};
 use crate::effect::Effect;
-use crate::host::etcd::damage::{advice, is_mismatch};
+use crate::host::etcd::damage::advice;
 
 pub(super) static TABLE: Table = Table {
     recheck: false,
@@ -58,10 +58,9 @@ fn damage(cx: &ClusterCx<'_>, host: &Host) -> Option<(Part, String)> {
     if host.etcd.stage == EtcdStage::Absent || report.etcd_generation != host.etcd.generation {
         return None;
     }
-    // A failed startup check counts against this member only if no other one can be the cause. Older agents report it as damage.
+    // A failed startup check counts against this member only if no other one can be the cause.
     let reported = reported_damage(report).filter(|found| {
-        let mismatch = found.code == codes::ETCD_MISMATCH || is_mismatch(&found.text);
-        !mismatch || agreement::all_others_agree(cx, host)
+        found.code != codes::ETCD_MISMATCH || agreement::all_others_agree(cx, host)
     });
     let outvoted = || {
         (agreement::is_outvoted(cx, host) && agreement::is_confirmed(cx))

@@ -30,8 +30,6 @@ const SILENT_MAX_MS: u64 = 120_000;
 const STALLED_MS: u64 = 120_000;
 /// etcd shows no progress while it opens a database. Bytes per millisecond on a slow disk.
 const OPEN_RATE: u64 = 16 << 10;
-/// An older agent does not report how much it has received. Bytes per millisecond on a slow network.
-const COPY_RATE: u64 = 1 << 10;
 /// The least time between two records of progress in the journal.
 const RECORD_EVERY_MS: i64 = 10_000;
 
@@ -223,18 +221,14 @@ fn members(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     let receivers = cx.staying().into_iter().filter(|host| {
         host.etcd.stage != EtcdStage::Absent && run.host.is_none_or(|first| first.id != host.id)
     });
-    let received: Vec<Option<u64>> = receivers
-        .filter_map(|host| {
-            let report = cx.report(host.id)?;
-            (report.etcd_generation == host.etcd.generation).then_some(report.etcd_data_bytes)
-        })
-        .collect();
-    if let Some(record) = record_progress(cx, run, received.iter().flatten().sum::<u64>() >> 20) {
+    let received = receivers.filter_map(|host| {
+        let report = cx.report(host.id)?;
+        report.etcd_data_bytes.filter(|_| report.etcd_generation == host.etcd.generation)
+    });
+    if let Some(record) = record_progress(cx, run, received.sum::<u64>() >> 20) {
         return record;
     }
-    let bytes = database_bytes(cx, run);
-    let unreported = received.iter().filter(|bytes| bytes.is_none()).count() as u64;
-    let extra_ms = bytes / OPEN_RATE + unreported * (bytes / COPY_RATE);
+    let extra_ms = database_bytes(cx, run) / OPEN_RATE;
     unless_stalled(cx, run, MEMBERS, step, extra_ms)
 }
 
@@ -277,7 +271,7 @@ fn unless_stalled(
     }
 }
 
-/// An older agent does not record the size, which the quota limits.
+/// The quota limits the size if the stored operation lacks it.
 fn database_bytes(cx: &ClusterCx<'_>, run: &Run<'_>) -> u64 {
     let recorded = run.record.and_then(|(_, known)| known.params.get(BYTES));
     let bytes = recorded.and_then(|text| text.parse().ok());

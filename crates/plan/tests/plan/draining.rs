@@ -430,27 +430,6 @@ fn the_addons_wait_for_the_images_of_the_nodes_that_can_import_them() {
 }
 
 #[test]
-fn older_node_agents_hold_the_addons_until_their_rollout_ends() {
-    let waits = |cluster: &FakeCluster| {
-        let facts = &cluster.nodes.facts;
-        lacking_images(
-            &cluster.spec,
-            &cluster.state,
-            facts,
-            &facts.configs,
-            cluster.now_ms,
-        )
-        .is_some()
-    };
-    let mut cluster = begin(Kind::NodeRollout, 2);
-    assert!(waits(&cluster));
-    let mut aborted = cluster.clone();
-    aborted.propose(abort(&aborted.state, 1, "test"));
-    finish(&mut cluster);
-    assert!(!waits(&cluster) && !waits(&aborted));
-}
-
-#[test]
 fn an_update_does_not_end_on_a_ready_condition_that_may_be_stale() {
     let mut cluster = begin(Kind::NodeRollout, 2);
     cluster.run_until(|cluster| cluster.state.node_switches("n1"));

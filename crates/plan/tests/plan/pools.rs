@@ -177,16 +177,6 @@ fn an_aborted_rollout_stays_aborted_when_a_pool_without_nodes_changes() {
 }
 
 #[test]
-fn a_node_agent_that_would_ignore_the_flags_is_not_drained() {
-    let mut cluster = pooled();
-    configure(&mut cluster, "b", "second");
-    let config = cluster.nodes.facts.configs.pools.get_mut("b").unwrap();
-    config.kubelet_args.push("--v=4".to_owned());
-    assert_eq!(observe(&mut cluster).0, "");
-    assert!(cluster.state.running(NodeRollout).is_some());
-}
-
-#[test]
 fn each_node_is_told_the_settings_of_its_pool() {
     let cluster = pooled();
     let shared = with_field(&cluster.spec, &["taints"], json!(["use=any:NoSchedule"]));

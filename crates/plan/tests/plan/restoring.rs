@@ -145,14 +145,9 @@ fn a_database_that_is_still_being_copied_is_progress_also_for_a_new_leader() {
 }
 
 #[test]
-fn a_large_database_gets_time_to_open_and_more_where_an_older_agent_receives_it() {
-    for (mib, reported, limit_s) in [(8_000, Some(0), 620), (500, None, 650)] {
-        let seconds = run(&mut restoring(mib), 2_000, |report, _| {
-            learners_fail(report);
-            report.etcd_data_bytes = reported;
-        });
-        assert!((limit_s..limit_s + 80).contains(&seconds), "{seconds} s");
-    }
+fn a_large_database_gets_time_to_open() {
+    let seconds = run(&mut restoring(8_000), 2_000, |report, _| learners_fail(report));
+    assert!((620..700).contains(&seconds), "{seconds} s");
 }
 
 #[test]

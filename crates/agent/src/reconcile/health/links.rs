@@ -12,7 +12,6 @@ use khactl_sys::clock::monotonic;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::timeout;
-use tonic::Code;
 use tonic::transport::Channel;
 
 use super::{HURRIED, HURRY_MS, hurry, is_hurried};
@@ -112,8 +111,6 @@ struct Prober<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Answer {
     Received,
-    /// An older agent rejects the call.
-    Unknown,
     None,
 }
 
@@ -154,7 +151,6 @@ impl Prober<'_> {
                 );
                 Answer::Received
             }
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Answer::Unknown,
             _ => Answer::None,
         }
     }
@@ -186,8 +182,7 @@ impl Prober<'_> {
                 hurry(self.member);
             }
             // Loss takes more probes to measure. While full-size probes time out, the small ones must go on.
-            let is_eager = answer != Answer::Unknown
-                && (was_late || is_hurried(self.member) || self.link(|link| link.small_pass));
+            let is_eager = was_late || is_hurried(self.member) || self.link(|link| link.small_pass);
             tokio::select! {
                 () = time::tick(if is_eager { HURRIED } else { INTERVAL }) => {}
                 _ = news.changed() => {}
@@ -200,7 +195,6 @@ impl Prober<'_> {
         let answer = self.call(channel, self.mtu).await;
         self.link(|link| match answer {
             Answer::None => link.agent.fail(),
-            Answer::Unknown => link.agent = khactl_plan::health::Samples::default(),
             Answer::Received => link.agent.succeed(
                 monotonic().saturating_sub(began).as_micros(),
                 time::boot_ms(),
@@ -253,7 +247,7 @@ impl Prober<'_> {
                     .limited_channel(self.peer.address, size);
                 match self.call(channel, self.mtu).await {
                     Answer::Received => passes = size,
-                    Answer::Unknown | Answer::None => fails = size,
+                    Answer::None => fails = size,
                 }
             }
             self.link(|link| {

@@ -147,14 +147,9 @@ async fn pass(
                 request
                     .endpoints
                     .extend(endpoints.iter().map(ToString::to_string));
-                if !pod.is_in_host_network() {
-                    request.addresses.extend(pod.addresses().map(str::to_owned));
-                }
             }
-            for list in [&mut request.endpoints, &mut request.addresses] {
-                list.sort();
-                list.dedup();
-            }
+            request.endpoints.sort();
+            request.endpoints.dedup();
         });
     }
     let writes: Vec<_> = chosen
@@ -193,12 +188,10 @@ async fn announce(
             .map(|host| cluster.peer(host.agent_address()))
             .collect();
         let calls = peers.into_iter().map(|mut peer| async move {
-            // The API server of an older agent waits for its own timeouts.
-            let is_lost = |status: tonic::Status| status.code() != tonic::Code::Unimplemented;
             while peer
                 .withdraw_pods(request.clone())
                 .await
-                .is_err_and(is_lost)
+                .is_err()
             {
                 time::pause(RETRY).await;
             }

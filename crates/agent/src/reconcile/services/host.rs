@@ -89,7 +89,7 @@ pub(super) async fn run(member: &Member, feed: &Feed) {
             let outcome = khavip
                 .configure_services(v1::VipServicesRequest::default())
                 .await;
-            has_ports = outcome.is_err_and(|status| status.code() != tonic::Code::Unimplemented);
+            has_ports = outcome.is_err();
         }
         member.workloads.service_problems.send_replace(problems);
         let changed = tokio::select! {
@@ -208,14 +208,6 @@ async fn degraded(host: &str, ports: Vec<v1::VipServiceStatus>) -> Vec<Problem> 
 }
 
 fn refused(host: &str, status: &tonic::Status) -> Problem {
-    if status.code() == tonic::Code::Unimplemented {
-        let text = "khavip is too old to serve Services at the VIP".to_owned();
-        return outdated(
-            host,
-            text,
-            "install the same version of khavip as of khad, then run `pkill khavip`",
-        );
-    }
     let text = format!(
         "khavip does not accept the Services at the VIP: {}",
         status.message()

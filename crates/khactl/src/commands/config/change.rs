@@ -108,7 +108,7 @@ pub(super) async fn apply_previewed(
     line(&lines.join("\n"))
 }
 
-/// Refuses if the spec has changed since `revision`. An agent up to 0.6.0 would not, and no agent says who has changed it.
+/// Refuses if the spec has changed since `revision`. Unlike the agent, it says who has changed it.
 pub(super) async fn require_revision(agent: &Agent, revision: u64) -> Result<(), Failure> {
     let active = revisions(agent, CHANGE).await?.pop().unwrap_or_default();
     if active.revision == revision {

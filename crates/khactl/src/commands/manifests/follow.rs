@@ -144,11 +144,7 @@ fn rejected(context: &str, set: &SetStatus) -> Option<Failure> {
         .filter(|object| object.state == ObjectState::Failed);
     let fixes: BTreeSet<_> = failed
         .clone()
-        .map(|object| match object.advice.as_str() {
-            // An older leader gives none.
-            "" => "correct the manifest, or delete an object whose immutable field has changed",
-            advice => advice,
-        })
+        .map(|object| object.advice.as_str())
         .collect();
     let advice: Vec<_> = fixes
         .into_iter()

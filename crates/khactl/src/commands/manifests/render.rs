@@ -27,7 +27,7 @@ pub(super) fn set(set: &SetStatus, failure: Option<&Failure>) -> String {
     let rows = set.objects.iter().map(|status| {
         let object = &status.object;
         let namespace = match status.effective_namespace.as_str() {
-            // An older leader does not report it.
+            // The leader has not looked up its kind yet.
             "" => object.namespace.as_str(),
             known => known,
         };

@@ -141,7 +141,7 @@ fn stop_outvoted(cx: &Cx<'_>) -> Plan {
     plan
 }
 
-/// It has a code of its own, because a leader of khactl 0.2.0 replaces any member that reports damage.
+/// It has a code of its own, because this member's data may be the intact copy.
 fn mismatch(cx: &Cx<'_>) -> Problem {
     Problem {
         code: codes::ETCD_MISMATCH.to_owned(),

@@ -127,7 +127,6 @@ pub fn check_disks(status: &ClusterStatus, first: &str, bytes: u64) -> DiskCheck
     let mut check = DiskCheck::default();
     let receives = |host: &&HostStatus| host.name != first && host.state != states::LEAVING;
     for host in status.hosts.iter().filter(receives) {
-        // Older agents report it only while their etcd answers.
         let member = status.etcd.iter().find(|member| member.host == host.name);
         let of_member = member.and_then(|member| Some(member.health.as_ref()?.free_bytes));
         match host.etcd_free_bytes.or(of_member) {

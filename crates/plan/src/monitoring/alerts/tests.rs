@@ -91,23 +91,14 @@ fn the_next_sender_resolves_what_another_host_has_sent() {
     );
 }
 
-/// Problems of one code and host, in a cluster at level 1 whose hosts support `levels`.
-fn about(code: &str, host: &str, subjects: &[&str], levels: &[Option<u32>]) -> ClusterStatus {
+/// Problems of one code and host.
+fn about(code: &str, host: &str, subjects: &[&str]) -> ClusterStatus {
     let mut status = status(&vec![(code, host); subjects.len()]);
     for (problem, subject) in status.problems.iter_mut().zip(subjects) {
         problem.subject = (*subject).into();
     }
-    status.feature_level = 1;
-    status.hosts.extend(levels.iter().map(|level| HostStatus {
-        feature_level: *level,
-        ..HostStatus::default()
-    }));
     status
 }
-
-const UPGRADED: &[Option<u32>] = &[Some(2), Some(2)];
-const MIXED: &[Option<u32>] = &[Some(2), Some(1)];
-const ONE_SILENT: &[Option<u32>] = &[Some(2), None];
 
 /// The notifications that a lasting status causes.
 fn settle(ledger: &mut Ledger, status: &ClusterStatus, now_ms: i64) -> String {
@@ -118,80 +109,43 @@ fn settle(ledger: &mut Ledger, status: &ClusterStatus, now_ms: i64) -> String {
     sent.collect::<Vec<_>>().join(", ")
 }
 
-/// Keeps the fields that 0.2.0 knows.
-fn through_older_host(ledger: &Ledger) -> Ledger {
-    let json = serde_json::to_value(ledger).unwrap();
-    assert!(!json["alerts"].to_string().contains("subject"), "{json}");
-    let known = serde_json::json!({"alerts": json["alerts"], "unreported": json["unreported"]});
-    serde_json::from_value(known).unwrap()
-}
-
 #[test]
-fn each_subject_has_its_own_alert_even_while_a_host_is_silent() {
+fn each_subject_has_its_own_alert() {
     let ledger = &mut Ledger::default();
     assert_eq!(
-        settle(ledger, &about("A", "", &["x"], UPGRADED), 0),
+        settle(ledger, &about("A", "", &["x"]), 0),
         "A//x Firing"
     );
     *ledger = serde_json::from_str(&serde_json::to_string(&*ledger).unwrap()).unwrap();
     assert_eq!(
-        settle(ledger, &about("A", "", &["x", "y"], ONE_SILENT), 20),
+        settle(ledger, &about("A", "", &["x", "y"]), 20),
         "A//y Firing"
     );
     assert_eq!(
-        settle(ledger, &about("A", "", &["y"], UPGRADED), 40),
+        settle(ledger, &about("A", "", &["y"]), 40),
         "A//x Resolved"
     );
 }
 
 #[test]
-fn an_upgrade_resolves_no_alert() {
-    let ledger = &mut Ledger::default();
-    assert_eq!(
-        settle(ledger, &about("A", "", &["x", "y"], MIXED), 0),
-        "A/ Firing"
-    );
-    *ledger = through_older_host(ledger);
-    assert_eq!(settle(ledger, &about("A", "", &["x"], ONE_SILENT), 20), "");
-    assert_eq!(
-        settle(ledger, &about("A", "", &["x"], UPGRADED), 40),
-        "A//x Firing"
-    );
-    assert_eq!(
-        settle(ledger, &about("A", "", &[], UPGRADED), 60),
-        "A/ Resolved, A//x Resolved"
-    );
-}
-
-#[test]
-fn a_downgrade_neither_resolves_nor_loses_an_alert() {
-    let ledger = &mut Ledger::default();
-    assert_eq!(
-        settle(ledger, &about("A", "cp2", &["x"], UPGRADED), 0),
-        "A/cp2/x Firing"
-    );
-    assert_eq!(
-        settle(ledger, &about("A", "cp2", &[""], MIXED), 20),
-        "A/cp2 Firing"
-    );
-    let older = through_older_host(ledger);
-    ledger.follow(older);
-    assert_eq!(
-        settle(ledger, &about("A", "cp2", &[], MIXED), 40),
-        "A/cp2 Resolved, A/cp2/x Resolved"
-    );
+fn a_stored_alert_without_a_subject_lasts_as_long_as_any_subject() {
+    let alerts = serde_json::to_value(firing()).unwrap()["alerts"].take();
+    let stored = serde_json::json!({"alerts": alerts, "unreported": false});
+    let ledger: &mut Ledger = &mut serde_json::from_value(stored).unwrap();
+    assert_eq!(settle(ledger, &about("A", "cp2", &["x"]), 40), "A/cp2/x Firing");
+    assert_eq!(serde_json::to_value(&*ledger).unwrap()["by_subject"], true);
+    assert_eq!(settle(ledger, &status(&[]), 60), "A/cp2 Resolved, A/cp2/x Resolved");
 }
 
 #[test]
 fn a_backup_alert_continues_on_the_next_backup_host() {
-    for (levels, key) in [(UPGRADED, "KHA3250/cp1/s3"), (MIXED, "KHA3250/cp1")] {
+    let key = "KHA3250/cp1/s3";
         let ledger = &mut Ledger::default();
-        let on = |host| about(codes::TARGET_FAILING, host, &["s3"], levels);
+        let on = |host| about(codes::TARGET_FAILING, host, &["s3"]);
         assert_eq!(settle(ledger, &on("cp1"), 0), format!("{key} Firing"));
         assert_eq!(ledger.observe(&status(&[]), |_| false, AFTER, 500), []);
         assert_eq!(settle(ledger, &on("cp2"), 600), "");
         assert_eq!(settle(ledger, &status(&[]), 620), format!("{key} Resolved"));
-    }
 }
 
 #[test]

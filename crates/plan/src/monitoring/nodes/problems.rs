@@ -131,7 +131,6 @@ pub(super) fn add(
         }
         if let Some(report) = view.facts.report(name, view.boot_ms) {
             found.extend(of_report(name, report, view.wall_ms));
-            found.extend(ignores_pulls(view, spec, name, report));
             found.extend(ignores_network(spec, name, report));
             if held.contains(name) {
                 found.push(held_kubelet(name));
@@ -248,41 +247,14 @@ fn of_report(name: &str, report: &NodeReport, wall_ms: i64) -> Vec<Problem> {
 }
 
 fn ignores_network(spec: &NodesSpec, name: &str, report: &NodeReport) -> Option<Problem> {
-    let moves_port = spec
-        .vxlan_port
-        .is_some_and(|port| port != khactl_model::nodes::VXLAN_PORT);
     let blocks = spec.block_external == Some(true) && spec.network == PodNetwork::Builtin;
-    let ignored = if moves_port && !report.applies_vxlan_port {
-        "vxlanPort"
-    } else if blocks && !report.blocks_external {
-        "blockExternal, so other machines can reach every Pod through it"
-    } else {
-        return None;
-    };
-    Some(problem(
-        codes::OVERLAY_FIELD_IGNORED,
-        name,
-        format!(
-            "its node agent runs {}, which ignores spec.nodes.{ignored}",
-            field(&report.version)
-        ),
-        "upgrade the khactl package there",
-    ))
-}
-
-fn ignores_pulls(
-    view: &NodesView<'_>,
-    spec: &NodesSpec,
-    name: &str,
-    report: &NodeReport,
-) -> Option<Problem> {
-    let is_set = !spec.registries.is_empty() || spec.proxy.is_some();
-    (is_set && !report.applies_pulls && has_kubelet(view.spec, view.state, name)).then(|| {
+    (blocks && !report.blocks_external).then(|| {
         problem(
-            codes::NODE_STATUS_IGNORES_PULLS,
+            codes::OVERLAY_FIELD_IGNORED,
             name,
             format!(
-                "its node agent runs {}, which ignores spec.nodes.registries and spec.nodes.proxy",
+                "its node agent runs {}, which ignores spec.nodes.blockExternal, so other \
+                 machines can reach every Pod through it",
                 field(&report.version)
             ),
             "upgrade the khactl package there",

@@ -175,21 +175,6 @@ fn check(change: impl FnOnce(&mut World), state: &str, expected: &[&str]) {
 }
 
 #[test]
-fn an_agent_that_ignores_registries_or_the_proxy_is_reported() {
-    for settings in [
-        "controlPlane: none, registries: {a: {mirrors: ['https://m']}}",
-        "controlPlane: none, proxy: {https: 'http://p'}",
-    ] {
-        let mut world = World::new(settings, 1);
-        // cp1 runs no kubelet, so its agent's age does not matter.
-        world.facts.objects.as_mut().unwrap().remove("cp1");
-        assert_eq!(world.codes(), [codes::NODE_STATUS_IGNORES_PULLS]);
-        world.report().applies_pulls = true;
-        assert!(world.codes().is_empty());
-    }
-}
-
-#[test]
 fn an_agent_that_does_not_block_other_machines_is_reported() {
     assert!(World::new("blockExternal: false", 1).codes().is_empty());
     let mut world = World::new("blockExternal: true", 1);

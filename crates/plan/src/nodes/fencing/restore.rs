@@ -15,7 +15,7 @@ use khactl_model::nodes::{KEY_MARK, StatefulPods};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, FENCING_LEVEL, Held, UnsettledRestore};
 
-use super::{Leases, View, has_kubelet};
+use super::{View, has_kubelet};
 use crate::nodes::{members_run_kubelets, unfenced};
 use crate::spec::encryption::storage_prefix;
 
@@ -23,8 +23,6 @@ use crate::spec::encryption::storage_prefix;
 pub const REPORT_WAIT_MS: u64 = 40_000;
 /// The API does not wait for a node that no member has reached for this long.
 const UNREACHABLE_MS: u64 = 5_000;
-/// The time that the kubelet of an older khanode gets to stop the containers of Pods that no longer exist.
-const OLDER_AGENT_MS: u64 = 15_000;
 
 /// The StatefulSet that may have given a Pod this name.
 pub fn set_of(pod: &str) -> Option<&str> {
@@ -90,12 +88,7 @@ impl<'a> View<'a> {
             .filter(|pods| pods.restore == restore)
     }
 
-    fn has_older_agent(&self, name: &str) -> bool {
-        self.report(name)
-            .is_some_and(|report| report.stateful_pods.is_none())
-    }
-
-    /// Whether it is worth waiting for a report that would spare this Pod its deletion.
+    /// Whether it is worth waiting for a report that would prevent the deletion of this Pod.
     pub fn expects_report(&self, pod: &RestoredPod) -> bool {
         let RestoredPod::Readable { uid, node } = pod else {
             return false;
@@ -107,7 +100,6 @@ impl<'a> View<'a> {
             && self
                 .stateful_pods(node)
                 .is_none_or(|pods| !pods.complete && !pods.uids.contains(uid))
-            && !self.has_older_agent(node)
             && self
                 .unreachable_ms(node)
                 .is_none_or(|ms| ms < UNREACHABLE_MS)
@@ -147,7 +139,7 @@ impl<'a> View<'a> {
                 let runs = self
                     .stateful_pods(node)
                     .is_some_and(|pods| pods.uids.contains(uid));
-                runs || is_worker(node) || self.has_older_agent(node)
+                runs || is_worker(node)
             }
             RestoredPod::Encrypted => unmarked
                 .iter()
@@ -167,7 +159,6 @@ impl<'a> View<'a> {
 #[derive(Debug, Clone, Default)]
 pub struct Restored {
     pub pod_uids: BTreeSet<String>,
-    pub lease_version: String,
     /// The Node has the taint of a fence, or does not exist.
     pub tainted: bool,
 }
@@ -178,7 +169,6 @@ pub struct CatchUp {
     restore: UnsettledRestore,
     /// A node stays in here if it is lost afterwards, because it can start no Pod that etcd lacks.
     done: BTreeSet<String>,
-    leases: Leases,
     not_before_ms: u64,
 }
 
@@ -193,14 +183,11 @@ impl CatchUp {
         Self {
             restore,
             done: BTreeSet::new(),
-            leases: Leases::default(),
             not_before_ms: view.facts.since_ms + wait_ms,
         }
     }
 
-    pub fn observe(&mut self, view: &View<'_>, name: &str, found: Restored) {
-        self.leases
-            .observe(name, Some(found.lease_version), view.now_ms);
+    pub fn observe(&mut self, view: &View<'_>, name: &str, found: &Restored) {
         let pods = view.stateful_pods(name);
         // The restore may have removed a fence's mark, so only the taint keeps new Pods from a node that has booted meanwhile.
         let is_fenced = view.state.holds_node(name) && found.tainted;
@@ -208,12 +195,6 @@ impl CatchUp {
             || pods.is_some_and(|pods| pods.complete && pods.uids.is_subset(&found.pod_uids))
         {
             self.done.insert(name.to_owned());
-        } else if view.has_older_agent(name)
-            && view.report(name).is_some_and(|report| report.healthy)
-            && self.leases.is_renewed(name)
-        {
-            self.done.insert(name.to_owned());
-            self.not_before_ms = self.not_before_ms.max(view.now_ms + OLDER_AGENT_MS);
         }
     }
 

@@ -36,20 +36,20 @@ fn report(leader: &mut Leader, name: &str, uids: &[&str], complete: bool) {
 }
 
 #[test]
-fn a_pod_stays_if_its_node_has_run_it_since_the_restore_or_cannot_tell() {
+fn a_pod_stays_if_its_node_has_run_it_since_the_restore() {
     let mut leader = Leader::new(false);
     leader.restore();
     report(&mut leader, "n2", &["b"], true);
     leader.restore();
     report(&mut leader, "n1", &["a"], false);
-    leader.hear("n3", "of an older khanode", |_| {});
+    leader.hear("n3", "first", |_| {});
     let view = leader.view();
     for (pod, stays, waits) in [
         (pod("a", "n1"), true, false),
         // Its kubelet has yet to stop, and then the node reports its disk.
         (pod("b", "n1"), false, true),
         (pod("b", "n2"), false, true),
-        (pod("c", "n3"), true, false),
+        (pod("c", "n3"), false, true),
         (pod("a", ""), false, false),
         (pod("a", "cp1"), false, false),
         (pod("a", "worker"), true, false),
@@ -161,36 +161,12 @@ fn a_node_has_caught_up_once_it_can_run_only_restored_pods() {
         let found = Restored {
             pod_uids: set(&["a"]),
             tainted: true,
-            ..Restored::default()
         };
-        progress.observe(&leader.view(), "n1", found);
+        progress.observe(&leader.view(), "n1", &found);
         assert_eq!(
             progress.behind(&leader.view()),
             NAMES[usize::from(caught_up)..]
         );
-    }
-}
-
-#[test]
-fn an_older_agent_gets_time_after_its_kubelet_has_renewed_its_lease() {
-    let mut leader = Leader::new(false);
-    let mut progress = CatchUp::new(leader.restore(), &leader.view());
-    for (now_ms, version, complete) in [
-        (50_000, "1", false),
-        (90_000, "1", false),
-        (91_000, "2", false),
-        (106_000, "2", true),
-    ] {
-        leader.now_ms = now_ms;
-        for name in progress.behind(&leader.view()) {
-            leader.hear(&name, "first", |report| report.healthy = true);
-            let found = Restored {
-                lease_version: version.to_owned(),
-                ..Restored::default()
-            };
-            progress.observe(&leader.view(), &name, found);
-        }
-        assert_eq!(progress.is_complete(&leader.view()), complete, "{now_ms}");
     }
 }
 

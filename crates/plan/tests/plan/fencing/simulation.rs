@@ -441,10 +441,9 @@ impl World {
                 let own = self.etcd.pod.iter().filter(|(_, bound)| *bound == index);
                 let found = Restored {
                     pod_uids: own.map(|(uid, _)| uid.to_string()).collect(),
-                    lease_version: self.machines[index].lease.to_string(),
                     tainted: self.etcd.nodes[index].tainted,
                 };
-                progress.observe(&view, name, found);
+                progress.observe(&view, name, &found);
             }
             if progress.is_complete(&view) {
                 self.leader.apply(FenceCommand::Settle { id });

@@ -2,7 +2,7 @@
 
 use futures::StreamExt;
 use khactl_errors::codes;
-use khactl_kube::fencing::{Node, lease_version, pod_uids};
+use khactl_kube::fencing::{Node, pod_uids};
 use khactl_kube::{Api, ApiError};
 use khactl_model::automation::Action;
 use khactl_model::spec::ValidSpec;
@@ -186,7 +186,7 @@ async fn catch_up(member: &Member, spec: &ValidSpec, restore: UnsettledRestore) 
             let reads: Vec<_> = candidates.iter().map(|name| read(api, name)).collect();
             let mut reads = futures::stream::iter(reads).buffer_unordered(READS_AT_ONCE);
             while let Some(Ok((name, found))) = reads.next().await {
-                with_view(member, spec, |view| progress.observe(&view, name, found));
+                with_view(member, spec, |view| progress.observe(&view, name, &found));
             }
         }
         if with_view(member, spec, |view| progress.is_complete(&view)) {
@@ -203,7 +203,6 @@ async fn catch_up(member: &Member, spec: &ValidSpec, restore: UnsettledRestore) 
 async fn read<'a>(api: &Api, name: &'a str) -> Result<(&'a str, Restored), ApiError> {
     let found = Restored {
         pod_uids: pod_uids(api, name).await?,
-        lease_version: lease_version(api, name).await?,
         tainted: Node::find(api, name)
             .await?
             .is_none_or(|node| node.is_tainted()),

@@ -49,8 +49,9 @@ pub fn warnings(stored: &StoredPods, nodes: &BTreeMap<String, Prospect>) -> Vec<
     });
     let awaited = (!awaited.is_empty()).then(|| {
         format!(
-            "these StatefulSet Pods keep their ephemeral volumes only if their nodes still have them, and khanode reports that within {} s \
-             (one that is not running also needs a khanode newer than 0.4.0, and no newer stateful Pod on its node): {}",
+            "these StatefulSet Pods keep their ephemeral volumes only if their nodes still have \
+             them, and khanode reports that within {} s (one that is not running also needs no \
+             newer stateful Pod on its node): {}",
             REPORT_WAIT_MS / 1000,
             list(&awaited)
         )
