@@ -14,21 +14,6 @@ impl Source {
         Manifest::parse(&fs::read(directory.join(MANIFEST)).ok()?).ok()
     }
 
-    /// Whether this is a mirror that answers that it does not have a Kubernetes release for this host. It is asked only once.
-    pub fn lacks_kubernetes(&self, version: &str, access: &Access) -> bool {
-        if !matches!(self, Self::Mirror(_)) {
-            return false;
-        }
-        let url = self.kubernetes(version, crate::host_arch(), "kube-apiserver.sha256");
-        let once = BackoffPolicy {
-            attempts: 1,
-            ..BackoffPolicy::default()
-        };
-        let mut quiet = |_: Progress<'_>| {};
-        let answer = Downloads::new(access, once, &mut quiet).text(&url);
-        matches!(answer, Err(BundleError::NotFound { .. }))
-    }
-
     /// The source's newest patch release of a Kubernetes minor version, as `v1.37.4`.
     pub fn newest_patch(
         &self,

@@ -67,25 +67,16 @@ fn a_minor_version_is_resolved_and_its_images_are_listed() {
 }
 
 #[test]
-fn a_site_that_was_prepared_for_the_former_defaults_keeps_them() {
+fn the_default_release_follows_a_source_directory_and_the_addons_follow_the_node_bundle() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path();
     let generate = || khactl(dir, "config init --vip 10.77.0.100 --nodes --store store").unwrap();
     let current = khactl::cli::DEFAULT_KUBERNETES;
-    for (directory, version) in [
-        ("source", "v1.34.3"),
-        ("source", "v1.34.13"),
-        ("source", current),
-        ("store/old", "v1.34.3"),
-        ("store/later", "v1.34.13"),
-        ("store/new", current),
-    ] {
-        write_manifest(&dir.join(directory), version);
+    write_manifest(&dir.join("store/old"), "v1.34.13");
+    for version in ["v1.34.3", current] {
+        write_manifest(&dir.join("source"), version);
         let spec = generate();
-        assert!(
-            spec.contains(&format!("kubernetesVersion: \"{version}\"")),
-            "{directory}: {spec}"
-        );
+        assert!(spec.contains(&format!("kubernetesVersion: \"{version}\"")), "{spec}");
     }
     let nodes = dir.join(format!("store/nodes-{current}"));
     fs::create_dir(&nodes).unwrap();

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::{Command, Stdio};
 
+use khactl_model::releases::{LAB_KUBERNETES, Minor};
 use khactl_tests::{
     Block, LONG, Mirror, Outcome, Running, binaries_dir, built_bundle, getting_started, repository,
 };
@@ -58,8 +59,8 @@ fn long_an_installed_khactl_downloads_a_bundle_and_runs_the_demo() {
     }
     // As in /usr/bin, there are other binaries. The lab must use the bundle's.
     symlink("/bin/false", bin.join("kubectl")).unwrap();
-    // A mirror for 0.2.0, which lacks the default etcd.
-    let mirror = Mirror::serve_as(home.path(), "3.5.30", "127.0.0.1", |binary| {
+    let etcd = Minor::nearest_to(LAB_KUBERNETES).etcd;
+    let mirror = Mirror::serve_as(home.path(), etcd, "127.0.0.1", |binary| {
         Command::new(binary)
     });
     let khactl = |line: &str| {

@@ -18,14 +18,3 @@ fn only_a_release_of_the_requested_minor_is_accepted() {
     assert_eq!(newest().unwrap(), "v1.37.4");
 }
 
-#[test]
-fn a_mirror_says_which_releases_it_lacks() {
-    let site = Upstream::start();
-    let arch = khactl_bundle::host_arch();
-    site.put(
-        &format!("/release/v1.34.3/bin/linux/{arch}/kube-apiserver.sha256"),
-        b"0",
-    );
-    let lacks = |version| Source::Mirror(site.url()).lacks_kubernetes(version, &Access::default());
-    assert_eq!(["v1.34.3", "v1.34.13"].map(lacks), [false, true]);
-}

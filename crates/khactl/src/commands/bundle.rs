@@ -1,7 +1,6 @@
 //! `khactl bundle`: creates bundles and imports them into this host's store. It needs no agent.
 
 mod bar;
-pub(super) mod former;
 mod images;
 pub(super) mod versions;
 
@@ -55,7 +54,7 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
         })?;
         Contents::ControlPlane { etcd }
     };
-    let mut options = BundleOptions {
+    let options = BundleOptions {
         kubernetes,
         contents,
         arch: args.arch.clone(),
@@ -64,10 +63,9 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
         out: args.out.clone(),
         backoff: BackoffPolicy::default(),
     };
-    let made = former::with_fallback(&mut options, args.etcd.is_some(), output, |options| {
-        let mut bar = Bar::new(output);
-        create(options, &mut |progress| bar.show(progress))
-    });
+    let mut bar = Bar::new(output);
+    let made = create(&options, &mut |progress| bar.show(progress));
+    drop(bar);
     if let Contents::ControlPlane { etcd } = &options.contents {
         described = format!("{described} and etcd {etcd}");
     }
@@ -94,12 +92,11 @@ pub(super) fn source(from: Option<&str>) -> Source {
     Source::of(from.or(mirror))
 }
 
-/// Downloads a bundle straight into its directory. `etcd_named`: the user chose etcd's version.
+/// Downloads a bundle straight into its directory.
 pub(super) fn download(
     bundle: &Bundle,
     arch: &str,
     from: Option<&str>,
-    etcd_named: bool,
     output: Output,
 ) -> Result<(), Failure> {
     let etcd = bundle.etcd.clone();
@@ -116,7 +113,7 @@ pub(super) fn download(
     };
     let source = source(from);
     let upstream = source == Source::Upstream;
-    let mut options = BundleOptions {
+    let options = BundleOptions {
         kubernetes: bundle.kubernetes.clone(),
         contents,
         arch: arch.to_owned(),
@@ -125,9 +122,7 @@ pub(super) fn download(
         out: bundle.path.clone(),
         backoff: BackoffPolicy::default(),
     };
-    let attempt = |options: &BundleOptions| install_with_bar(options, output);
-    let outcome = former::with_fallback(&mut options, etcd_named, output, attempt);
-    outcome.map_err(|error| {
+    install_with_bar(&options, output).map_err(|error| {
         let advice = if upstream && matches!(error, BundleError::Download { .. }) {
             "rerun the command to resume; without Internet access, set KHACTL_MIRROR, or run `khactl bundle import` first".to_owned()
         } else {

@@ -189,7 +189,7 @@ async fn provide_bundle(
         && output.format == Format::Table
     {
         warn(&format!(
-            "using Kubernetes {}, which the store or the source has; for a supported release, pass `--kubernetes {DEFAULT_KUBERNETES}`",
+            "using Kubernetes {}, which the source has; for a supported release, pass `--kubernetes {DEFAULT_KUBERNETES}`",
             spec.bundle.kubernetes
         ));
     }
@@ -248,9 +248,7 @@ async fn download(
     // The agent shows the warnings when it creates the cluster.
     refuse_blocking(&checked.into_inner().findings)?;
     missing.iter().try_for_each(|(wanted, arch)| {
-        let etcd_named = args.spec.etcd.is_some()
-            || (args.file.is_some() && missing_bundles::names_etcd(&wanted.path));
-        bundle::download(wanted, arch, args.from.as_deref(), etcd_named, output)
+        bundle::download(wanted, arch, args.from.as_deref(), output)
     })
 }
 

@@ -14,7 +14,7 @@ use khactl_model::releases::{
 use khactl_model::spec::{ClusterSpec, KubernetesVersion};
 
 use crate::cli::{NewSpecArgs, Vip, requested_minor};
-use crate::commands::bundle::{former, source, versions};
+use crate::commands::bundle::{source, versions};
 use crate::commands::input;
 use crate::failure::{self, Failure};
 
@@ -92,10 +92,10 @@ pub(super) fn generate(
         named(directory, false)?
     } else {
         let kubernetes = match &args.kubernetes {
-            Some(named) => named.as_str(),
-            None => former::default_kubernetes(&listed(&args.store)?.1, &source(from)),
+            Some(named) => named.clone(),
+            None => versions::default_kubernetes(&source(from)),
         };
-        stored_or_new(&args.store, kubernetes, args.etcd.as_deref(), from)?
+        stored_or_new(&args.store, &kubernetes, args.etcd.as_deref(), from)?
     };
     let node_bundle = match &args.node_bundle {
         Some(directory) => Some(named(directory, true)?),
@@ -167,11 +167,11 @@ pub(super) fn generate(
     })
 }
 
-/// The options that keep the version of the `active` spec, if that is or was the default.
+/// The options that keep the version of the `active` spec, unless they name one.
 pub(super) fn of_rerun(args: &NewSpecArgs, active: &str) -> Option<NewSpecArgs> {
     let active = ClusterSpec::parse_stored(active).ok()?;
     let version = active.control_plane.kubernetes_version?.to_string();
-    (args.kubernetes.is_none() && former::KUBERNETES.contains(&version.as_str())).then(|| {
+    args.kubernetes.is_none().then(|| {
         NewSpecArgs {
             kubernetes: Some(version),
             ..args.clone()

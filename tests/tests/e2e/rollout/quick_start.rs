@@ -34,9 +34,10 @@ fn by_hand_it_works_word_for_word() {
         for host in &block.hosts {
             hosts.step(&format!("{host}: {}", block.script.replace('\n', "; ")));
             // These containers cannot run a kubelet with the default configuration; see `managed_nodes`.
+            // The mirror has only the release of the lab.
             let typed = block
                 .script
-                .replace(" --nodes", "")
+                .replace(" --nodes", &format!(" --kubernetes {LAB_KUBERNETES}"))
                 .replace("TOKEN", join.rsplit(' ').next().unwrap_or_default());
             if typed.starts_with("khactl join ") {
                 assert_eq!(typed, join, "the page shows the line that was printed");

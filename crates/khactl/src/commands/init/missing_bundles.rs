@@ -46,12 +46,6 @@ pub(super) fn of(
     (text, own.into_iter().chain(of_nodes).collect())
 }
 
-/// Whether the path says which release of etcd the bundle has.
-pub(super) fn names_etcd(path: &Path) -> bool {
-    path.file_name()
-        .is_some_and(|name| name.to_string_lossy().contains(ETCD))
-}
-
 /// The name of a directory that is missing in the store.
 fn missing<'a>(store: &Path, path: &'a Path) -> Option<&'a str> {
     let is_missing =

@@ -79,7 +79,7 @@ pub(super) fn boot(name: &str, options: LabOptions, output: Output) -> Result<La
 fn default_bundle(output: Output) -> Result<PathBuf, Failure> {
     let chosen = new_spec::stored_or_new(&cache()?.join(STORE), LAB_KUBERNETES, None, None)?;
     if !chosen.present {
-        bundle::download(&chosen, khactl_bundle::host_arch(), None, false, output)?;
+        bundle::download(&chosen, khactl_bundle::host_arch(), None, output)?;
     }
     Ok(chosen.path)
 }
