@@ -101,7 +101,7 @@ fn every_document_is_in_the_table_of_contents() {
         .collect();
     let missing: Vec<_> = files(&docs, "md")
         .into_iter()
-        .filter(|page| !page.ends_with("SUMMARY.md") && !listed.contains(page) && !has_moved(page))
+        .filter(|page| !page.ends_with("SUMMARY.md") && !listed.contains(page))
         .collect();
     assert!(missing.is_empty(), "not in docs/SUMMARY.md: {missing:?}");
 }
@@ -121,7 +121,6 @@ fn every_relative_link_leads_to_a_file() {
                 directory.join(path)
             };
             if !target_file.exists()
-                || has_moved(&target_file)
                 || !(anchor.is_empty() || anchors(&target_file).contains(anchor))
             {
                 broken.push(format!("{}: {target}", file.display()));
@@ -300,11 +299,6 @@ fn links(prose: &str) -> Vec<String> {
         .filter(|target| !target.contains("://") && !target.starts_with("mailto:"))
         .map(str::to_owned)
         .collect()
-}
-
-/// Whether the page only exists because the alert rules of a released version link to it.
-fn has_moved(page: &Path) -> bool {
-    fs::read_to_string(page).is_ok_and(|text| text.contains("\nThis page has moved to ["))
 }
 
 /// Returns the link anchors of a document's headings.
