@@ -40,7 +40,7 @@ SHELLCHECKED := .ci/run scripts/rustc-wrapper scripts/test scripts/kubeadm scrip
   scripts/vocabulary scripts/machine-image scripts/vagrant \
   $(filter-out %.py %.txt %/fetch/mirror %/hosts,$(wildcard scripts/*/*)) \
   packaging/check-libraries packaging/label-bundles packaging/keep-firewalld-services \
-  packaging/fence-agent ansible/roles/khactl/files/import \
+  packaging/fence-agent ansible/roles/khactl/files/import ansible/roles/khactl/files/refuse-old-agent \
   tests/bmc/recipe.sh tests/storage/prepare.sh tests/conformance/*.sh \
   tests/tests/e2e/firewalld.sh tests/tests/e2e/nodes/registries.sh tests/tests/e2e/rollout/*.sh \
   crates/lab/src/node/*.sh crates/lab/src/routed/*.sh \
@@ -185,13 +185,13 @@ test-long: setup rocksdb kube ## the tests of `make test` and `make test-e2e` wi
 test-bench: setup rocksdb ## unit tests of the benchmarks, which `make test` does not compile
 	@$(ENV); $(NEXTEST) --profile ci -E 'package(khactl-bench)'
 
-test-upgrade: setup rocksdb kube ## upgrade a cluster from each released khactl one host at a time, then downgrade it
+test-upgrade: setup rocksdb kube ## upgrade clusters of 0.7.0 one host at a time and back, and one of 0.1.0 with khad stopped
 	@scripts/fetch/released
 	@scripts/harness/bmc setup
 	@scripts/test '$(UPGRADE)'
 
 test-rollout: setup rocksdb kube ## test the packages, the playbooks and the manual's installation on hosts with systemd
-	@scripts/fetch/released 7028f28
+	@scripts/fetch/released 161d3b75
 	@scripts/test '$(ROLLOUT)'
 
 test-releases: setup rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each

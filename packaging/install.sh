@@ -13,9 +13,7 @@ UNITS=/etc/systemd/system
 [ "$(id -u)" = 0 ] || { echo "install: must be run as root" >&2; exit 1; }
 systemd=false
 [ -d /run/systemd/system ] && systemd=true
-# The tests also package earlier releases, which have no node agent.
-agents=khad
-[ ! -e usr/bin/khanode ] || agents="khad khanode"
+agents="khad khanode"
 
 # Every file with its place, one pair a line. Where SELinux watches, systemd starts programs from bin and not from lib.
 files() {
@@ -23,7 +21,7 @@ files() {
     echo "$binary $PREFIX/bin/${binary##*/}"
   done
   for unit in lib/systemd/system/*.service lib/systemd/system/*.slice; do
-    [ ! -e "$unit" ] || echo "$unit $UNITS/${unit#lib/systemd/system/}"
+    echo "$unit $UNITS/${unit#lib/systemd/system/}"
   done
   printf '%s %s\n' usr/lib/khactl/stop-host "$PREFIX/bin/khactl-stop-host" \
     usr/share/bash-completion/completions/khactl "$PREFIX/share/bash-completion/completions/khactl" \
@@ -64,6 +62,8 @@ if [ -e /usr/libexec/khactl/stop-host ]; then
     "run ./install.sh again; components keep running" >&2
   exit 1
 fi
+
+./refuse-old-agent
 
 # Before anything is replaced: a system may lack what they are linked with.
 usr/bin/khad --version >/dev/null && usr/bin/khavip --version >/dev/null ||

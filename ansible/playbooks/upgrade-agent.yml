@@ -24,6 +24,11 @@
       changed_when: false
       check_mode: false
 
+    - name: Refuse a member that runs a khad older than 0.7.0
+      ansible.builtin.include_role:
+        name: khactl.cluster.khactl
+        tasks_from: old_agent
+
     - name: Acquire the lock
       ansible.builtin.include_role:
         name: khactl.cluster.khactl

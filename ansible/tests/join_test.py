@@ -1,4 +1,4 @@
-"""The retries of the task that joins a host. Ansible runs it locally, with a script in place of khactl."""
+"""The task that joins a host. Ansible runs it locally, with a script in place of khactl."""
 
 import os
 import pathlib
@@ -11,25 +11,18 @@ from node_test import run
 
 TASKS = pathlib.Path(__file__).resolve().parent.parent / "roles/khactl/tasks/join.yml"
 
-# Records its token, and fails with $CODE the first $FAILURES times.
+# Records its token, and fails if $CODE is set.
 KHACTL = """#!/bin/sh
 echo "$KHACTL_TOKEN" >>"$CALLS"
-[ "$(wc -l <"$CALLS")" -gt "$FAILURES" ] || { echo "error $CODE" >&2; exit 1; }
+[ -z "$CODE" ] || { echo "error $CODE" >&2; exit 1; }
 """
 
 
 class Join(unittest.TestCase):
-    """A slow join has all of khactl_timeout_seconds."""
+    """The output never has the token."""
 
-    def test_only_a_step_timeout_is_retried_and_only_within_the_time_limit(self):
-        hosts = {
-            "quick": {"code": "", "failures": 0},
-            "slow": {"code": "KHA2063", "failures": 2},
-            "stuck": {"code": "KHA2063", "failures": 9},
-            "short": {"code": "KHA2063", "failures": 9, "khactl_timeout_seconds": 600},
-            "expired": {"code": "KHA2063 not ready after 30m", "failures": 9},
-            "refused": {"code": "KHA2002", "failures": 9},
-        }
+    def test_a_failed_join_shows_its_error_but_not_its_token(self):
+        hosts = {"quick": {"code": ""}, "stuck": {"code": "KHA2063"}, "refused": {"code": "KHA2002"}}
         common = {
             "ansible_python_interpreter": sys.executable,
             "khactl_timeout_seconds": 1800,
@@ -48,11 +41,10 @@ class Join(unittest.TestCase):
                 "PATH": directory + os.pathsep + os.environ["PATH"],
                 "CALLS": directory + "/{{ inventory_hostname }}",
                 "CODE": "{{ code }}",
-                "FAILURES": "{{ failures }}",
             }
             passed, output = run([{"block": tasks, "environment": environment}], common, hosts)
-            self.assertEqual(passed, {"quick", "slow"}, output)
+            self.assertEqual(passed, {"quick"}, output)
             calls = {name: pathlib.Path(directory, name).read_text().count("secret-token") for name in hosts}
-        self.assertEqual(calls, {"quick": 1, "slow": 3, "stuck": 3, "short": 1, "expired": 1, "refused": 1})
+        self.assertEqual(calls, dict.fromkeys(hosts, 1))
         self.assertIn("error KHA2063", output)
         self.assertNotIn("secret-token", output)

@@ -55,6 +55,7 @@ if [ -e /usr/local/bin/khad ] && [ -e /etc/systemd/system/khad.service ]; then
     "components keep running" >&2
   exit 1
 fi
+%include %{_sourcedir}/ansible/roles/khactl/files/refuse-old-agent
 
 %post
 systemd-sysusers khactl.conf

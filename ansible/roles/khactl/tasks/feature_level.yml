@@ -5,14 +5,8 @@
   khactl.cluster.sh:
     cmd: |
       status=$(khactl -o json status || true)
-      printf '%s\n' "$status" | grep -Eq '^  "feature_level": [{{ khactl_unsupported_level }}-9]' &&
+      printf '%s\n' "$status" | grep -Eq '^  "feature_level": [7-9]' &&
         ! printf '%s\n' "$status" | grep -Fq '"version": "{{ khactl_version }}"'
-  vars:
-    khactl_unsupported_level: >-
-      {{ 1 if khactl_version is version('0.2.0', '<') else 2 if khactl_version is version('0.3.0', '<')
-         else 3 if khactl_version is version('0.4.0', '<') else 4 if khactl_version is version('0.5.0', '<')
-         else 5 if khactl_version is version('0.6.0', '<') else 6 if khactl_version is version('0.7.0', '<')
-         else 7 if khactl_version is version('0.8.0', '<') else 8 }}
   delegate_to: "{{ item }}"
   loop: "{{ groups['khactl_hosts'] }}"
   register: khactl_raised

@@ -46,13 +46,6 @@
       - "{{ khactl_timeout_seconds }}s"
     khactl_follow: [khactl, init, -f, /etc/khactl/cluster.yaml, --timeout, "{{ khactl_timeout_seconds }}s"]
   register: khactl_join
-  # Before 0.4.0, the command gives up on a step after ten minutes (KHA2063), but the operation continues. A longer time limit follows it
-  # again. "not ready after" means that the command has had the whole limit.
-  until: >-
-    'KHA2063' not in khactl_join.stderr | default('') or 'not ready after' in khactl_join.stderr
-    or khactl_join.attempts | default(1) * 600 >= khactl_timeout_seconds | int
-  retries: "{{ khactl_timeout_seconds | int // 600 + 1 }}"
-  delay: 1
   changed_when: true
   failed_when: false
   no_log: true

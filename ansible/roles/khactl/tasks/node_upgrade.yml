@@ -5,12 +5,6 @@
 - name: Read the cluster's nodes
   ansible.builtin.include_tasks: node_list.yml
 
-- name: Refuse a release without a node agent
-  ansible.builtin.assert:
-    that: khactl_version is version('0.3.0', '>=')
-    fail_msg: "khactl {{ khactl_version }} cannot run the node {{ inventory_hostname }}: use 0.3.0 or later"
-    quiet: true
-
 - name: Install the package on a node that has joined
   ansible.builtin.include_tasks: package.yml
   when: khactl_is_listed

@@ -33,7 +33,7 @@
       or khactl_bundle_kinds.nodes.wanted and (khactl_bundle_kinds.nodes.is_directory or not khactl_bundle_kinds.nodes.present) }}"
     # Check mode has installed neither the registries' files nor a node's tools.
     khactl_not_copied: "{{ ['KHA4800', 'KHA4203', 'KHA4303'] if ansible_check_mode else [] }}"
-    # A witness needs no interface for the VIP, and is no node. Older releases of khactl lack `preflight --witness`.
+    # A witness needs no interface for the VIP, and is no node.
     khactl_not_needed: "{{ ['KHA1021', 'KHA1022', 'KHA1023', 'KHA4201', 'KHA4202', 'KHA4203', 'KHA4204', 'KHA4301', 'KHA4302', 'KHA4303',
       'KHA4312', 'KHA4313', 'KHA4868'] if khactl_role == 'witness' else khactl_not_new }}"
     # The preflight assumes a new cluster's NetworkPolicy add-on. A restore checks what its backup has.

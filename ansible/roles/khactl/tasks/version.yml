@@ -25,3 +25,10 @@
   run_once: true
   vars:
     khactl_version_named: "{{ khactl_package or khactl_package_name or 'The inventory' }}"
+
+- name: Refuse a version older than 0.7.0
+  ansible.builtin.assert:
+    that: khactl_version is version('0.7.0', '>=')
+    fail_msg: "these playbooks cannot install khactl {{ khactl_version }}: use 0.7.0 or later"
+    quiet: true
+  run_once: true

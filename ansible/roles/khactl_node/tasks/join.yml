@@ -34,12 +34,6 @@
         fail_msg: "{{ khactl_node_token.stderr_lines | default([khactl_node_token.msg | default('')], true) }}"
         quiet: true
 
-    - name: Require a discovery method that works
-      ansible.builtin.assert:
-        that: khactl_node_endpoint != '--discovery-file'
-        fail_msg: "with anonymous requests disabled, joining needs khactl 0.3.0 or newer: run the playbook khactl.cluster.upgrade_agent"
-        quiet: true
-
     - name: Run kubeadm join
       ansible.builtin.command:
         argv:

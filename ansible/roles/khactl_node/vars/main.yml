@@ -34,8 +34,7 @@ khactl_node_query_fields:
 # Prints those fields on one line, separated by `|`.
 khactl_node_query: kubectl get node "$node" -o jsonpath={{ khactl_node_query_fields | join('|') | quote }}
 khactl_node_created: "{{ khactl_node_token.stdout | from_json }}"
-# A discovery file also works where anonymous requests are disabled. khactl 0.2.0 returns none.
-khactl_node_discovery: "{{ khactl_node_created.discovery_kubeconfig | default('{}') | from_json }}"
+# A discovery file also works where anonymous requests are disabled.
+khactl_node_discovery: "{{ khactl_node_created.discovery_kubeconfig | from_json }}"
 khactl_node_endpoint: >-
-  {{ khactl_node_discovery.clusters[0].cluster.server | replace('https://', '') if khactl_node_discovery
-  else khactl_node_created.join_command.split()[2] | trim("'") }}
+  {{ khactl_node_discovery.clusters[0].cluster.server | replace('https://', '') }}
