@@ -17,8 +17,8 @@ const BUILD: Duration = Duration::from_mins(3);
 pub struct Packages {
     /// `khactl_VERSION_ARCH.deb`
     pub deb: PathBuf,
-    /// `khactl-VERSION-1.MACHINE.rpm`; releases before 0.3.0 have none.
-    pub rpm: Option<PathBuf>,
+    /// `khactl-VERSION-1.MACHINE.rpm`
+    pub rpm: PathBuf,
     /// `khactl-VERSION-linux-ARCH.tar.gz`
     pub tarball: PathBuf,
 }
@@ -27,11 +27,11 @@ impl Packages {
     /// Makes them below `scratch` out of the binaries of a version.
     #[track_caller]
     pub fn build(scratch: &Path, version: Version) -> Self {
-        let (binaries, version) = (version.binaries(), version.number());
+        let (binaries, version) = (version.binaries(), version.package());
         let mut command = Command::new(repository().join("packaging/build"));
         command
             .env("KHACTL_PORTABLE", "0")
-            .args(["--quick", "--version", version, "--programs"])
+            .args(["--quick", "--version", &version, "--programs"])
             .arg(binaries)
             .arg("--into")
             .arg(scratch);
@@ -42,7 +42,7 @@ impl Packages {
         };
         Self {
             deb: made(format!("khactl_{version}_"), ".deb"),
-            rpm: newest(scratch, &format!("khactl-{version}-"), ".rpm"),
+            rpm: made(format!("khactl-{version}-"), ".rpm"),
             tarball: made(format!("khactl-{version}-linux-"), ".tar.gz"),
         }
     }

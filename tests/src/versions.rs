@@ -17,19 +17,9 @@ const INSTALLED: &str = "/etc/khactl/installed";
 /// Which khactl a host runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Version {
-    /// The release of feature level 0.
+    /// The first release. Its khad cannot run beside the one under test.
     V0_1,
-    /// The release of feature level 1.
-    V0_2,
-    /// The release of feature level 2.
-    V0_3,
-    /// The release of feature level 3.
-    V0_4,
-    /// The release of feature level 4.
-    V0_5,
-    /// The release of feature level 5.
-    V0_6,
-    /// The release of feature level 6.
+    /// The last release.
     V0_7,
     /// The one under test.
     Current,
@@ -40,13 +30,17 @@ impl Version {
     pub fn number(self) -> &'static str {
         match self {
             Self::V0_1 => "0.1.0",
-            Self::V0_2 => "0.2.0",
-            Self::V0_3 => "0.3.0",
-            Self::V0_4 => "0.4.0",
-            Self::V0_5 => "0.5.0",
-            Self::V0_6 => "0.6.0",
             Self::V0_7 => "0.7.0",
             Self::Current => env!("CARGO_PKG_VERSION"),
+        }
+    }
+
+    /// The version of its packages. An unreleased build has the number of the last release, so the
+    /// suffix lets dpkg and the playbooks tell them apart.
+    pub fn package(self) -> String {
+        match self {
+            Self::Current => self.number().to_owned(),
+            _ => format!("{}~released", self.number()),
         }
     }
 
@@ -54,11 +48,6 @@ impl Version {
     pub fn binaries(self) -> PathBuf {
         match self {
             Self::V0_1 => released_binaries("7028f28"),
-            Self::V0_2 => released_binaries("f91fb41"),
-            Self::V0_3 => released_binaries("99def9a3"),
-            Self::V0_4 => released_binaries("899dbb2a"),
-            Self::V0_5 => released_binaries("0055123c"),
-            Self::V0_6 => released_binaries("82c9cdbb"),
             Self::V0_7 => released_binaries("161d3b75"),
             Self::Current => binaries_dir(),
         }
@@ -135,7 +124,7 @@ impl MixedCluster {
         if is_member {
             cluster.stop_agent(host, Signal::TERM);
         }
-        cluster.write(host, INSTALLED, &format!("{}\n", binaries.display()));
+        self.replace_binaries(host, binaries);
         if is_member {
             cluster.start_agent(host);
         }
@@ -148,5 +137,11 @@ impl MixedCluster {
         }
         // The lab starts it again.
         cluster.host(host).signal("khanode", Signal::TERM);
+    }
+
+    /// Replaces a host's binaries, and restarts nothing.
+    #[track_caller]
+    pub fn replace_binaries(&self, host: &str, binaries: &Path) {
+        self.cluster.write(host, INSTALLED, &format!("{}\n", binaries.display()));
     }
 }

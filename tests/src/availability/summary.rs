@@ -188,7 +188,7 @@ impl MayFail {
         pod_outage: Duration::from_secs(10),
         pods: false,
     };
-    /// Planned work. A write that is in flight when etcd's leadership moves can fail, and under an older khad only after etcd's timeout of 7 s.
+    /// Planned work. A write that is in flight when etcd's leadership moves can fail.
     pub const AT_MOVES: Self = Self {
         requests: Requests::AtMoves,
         api_outage: Duration::from_secs(15),

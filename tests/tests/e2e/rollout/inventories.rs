@@ -53,7 +53,7 @@ pub(crate) fn that_cannot_work_change_nothing(hosts: &Hosts, good: &Value) {
         );
     }
 
-    let foreign = hosts.scratch().join("khactl_0.1.0_riscv64.deb");
+    let foreign = hosts.scratch().join("khactl_0.7.0_riscv64.deb");
     fs::write(&foreign, "").expect("a package for other processors");
     let refused: [(&[&str], Value, &str); 9] = [
         (

@@ -55,7 +55,7 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
         deb: first,
         tarball,
         ..
-    } = Packages::build(hosts.scratch(), Version::V0_1);
+    } = Packages::build(hosts.scratch(), Version::V0_7);
     let next = Packages::build(hosts.scratch(), Version::Current).deb;
     let (file, digest) = hosts.bundle_file();
     let vars = json!({

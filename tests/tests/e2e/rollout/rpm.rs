@@ -17,7 +17,7 @@ fn the_rpm_is_installed_replaced_and_removed_without_stopping_a_component() {
     let tool = fetched("scripts/fetch/tool", "rpm").join("rpm.tar");
     hosts.bring(HOST, &tool, "rpm.tar");
     hosts.sh(HOST, INSTALL_RPM).ok();
-    let inventory = hosts.inventory(&[HOST], &json!({ "khactl_package": package.unwrap() }));
+    let inventory = hosts.inventory(&[HOST], &json!({ "khactl_package": package }));
     hosts.playbook("site", &inventory, &[]).ok();
     hosts.await_ready(HOST, 1);
     let components = || ["etcd", "kube-apiserver", "khavip"].map(|name| hosts.pid(HOST, name));

@@ -33,7 +33,7 @@ const STAYS: [&str; 8] = [
 #[test]
 fn the_tarball_is_installed_upgraded_and_removed() {
     let hosts = Hosts::up("e2etarball", 1);
-    let first = Packages::build(hosts.scratch(), Version::V0_1).tarball;
+    let first = Packages::build(hosts.scratch(), Version::V0_7).tarball;
     let next = Packages::build(hosts.scratch(), Version::Current).tarball;
     let own = format!("mkdir /etc/khactl && echo '{OWN}' > /etc/khactl/khad.yaml");
     hosts.sh(HOST, &own).ok();
@@ -113,8 +113,9 @@ fn the_tarball_is_installed_upgraded_and_removed() {
 #[track_caller]
 pub(crate) fn is_refused_beside_the_package(hosts: &Hosts, tarball: &Path) {
     hosts.bring(HOST, tarball, "khactl.tar.gz");
-    let script = "tar -xzf khactl.tar.gz && khactl-0.1.0/install.sh";
-    let refused = hosts.sh(HOST, script);
+    let version = Version::V0_7.package();
+    let script = format!("tar -xzf khactl.tar.gz && khactl-{version}/install.sh");
+    let refused = hosts.sh(HOST, &script);
     assert!(
         !refused.is_ok() && refused.stderr.contains("dpkg --remove khactl"),
         "{refused}"

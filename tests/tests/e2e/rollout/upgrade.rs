@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use khactl_tests::{Hosts, LONG, Running};
+use khactl_tests::{Hosts, LONG, Running, Version};
 
 use super::recap::changed_nothing;
 use super::writer::Writer;
@@ -21,7 +21,7 @@ pub(crate) fn is_left_to_its_own_playbook(hosts: &Hosts, newer: &Path) {
         "the second run changed something: {again}"
     );
     assert!(
-        again.contains("cp1 is a member and keeps khactl 0.1.0"),
+        again.contains("cp1 is a member and keeps khactl 0.7.0"),
         "{again}"
     );
     assert_eq!(agents(), before, "an agent was replaced");
@@ -37,8 +37,7 @@ pub(crate) fn waits_for_a_healthy_cluster(hosts: &Hosts, present: &Path, newer: 
         !refused.is_ok() && refused.stdout.contains("the upgrade of cp1 failed"),
         "{refused}"
     );
-    let installed = "dpkg --status khactl | grep -x 'Version: 0.1.0'";
-    hosts.sh("cp1", installed).ok();
+    assert_installed(hosts, "cp1", Version::V0_7);
     let alone = ["--limit", LAST];
     hosts.playbook("upgrade_agent", present, &alone).ok();
     hosts.await_ready("cp1", HOSTS.len());
@@ -84,10 +83,9 @@ pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
         }
     }
     let khavip = khavip_log_since(hosts, holder, &logged);
-    // The khavip that stopped is the released one, with its own wording.
     assert!(
-        khavip.contains("asked to end: handing the VIP over")
-            && !khavip.contains("the VIP is still here"),
+        khavip.contains("shutting down: handing over the VIP")
+            && !khavip.contains("the VIP is still configured"),
         "{khavip}"
     );
     let kept = hosts.sh("cp1", "ls /opt/khactl/release").ok();
@@ -99,18 +97,16 @@ pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
 
 /// A faulty agent version is fixed by installing the previous package.
 pub(crate) fn can_be_rolled_back(hosts: &Hosts, older: &Path, newer: &Path) {
-    for (inventory, version) in [(older, "0.1.0"), (newer, CURRENT)] {
+    for (inventory, version) in [(older, Version::V0_7), (newer, Version::Current)] {
         let alone = ["--limit", LAST];
         hosts.playbook("upgrade_agent", inventory, &alone).ok();
-        let installed = format!("dpkg --status khactl | grep -x 'Version: {version}'");
-        hosts.sh(LAST, &installed).ok();
+        assert_installed(hosts, LAST, version);
         for check in [
             "pgrep -x khanode",
             "test -L /etc/systemd/system/multi-user.target.wants/khanode.service",
             "zcat /usr/share/man/man8/khanode.8.gz | grep -q '^.TH'",
         ] {
-            let outcome = hosts.sh(LAST, check);
-            assert_eq!(outcome.is_ok(), inventory == newer, "{version}: {outcome}");
+            hosts.sh(LAST, check).ok();
         }
         hosts.await_ready("cp1", HOSTS.len());
     }
@@ -134,10 +130,11 @@ pub(crate) fn cannot_be_rolled_back_after_the_feature_level_is_raised(hosts: &Ho
         !refused.is_ok() && refused.stdout.contains("its feature level has been raised"),
         "{refused}"
     );
-    hosts
-        .sh(
-            LAST,
-            &format!("dpkg --status khactl | grep -x 'Version: {CURRENT}'"),
-        )
-        .ok();
+    assert_installed(hosts, LAST, Version::Current);
+}
+
+#[track_caller]
+fn assert_installed(hosts: &Hosts, host: &str, version: Version) {
+    let installed = hosts.sh(host, "dpkg-query --show --showformat '${Version}' khactl");
+    assert_eq!(installed.ok().trim(), version.package());
 }

@@ -2,13 +2,14 @@
 //! then takes the new defaults.
 
 use khactl_errors::codes;
+use khactl_lab::Signal;
 use khactl_model::state::SUPPORTED_LEVEL;
 use khactl_tests::{
-    Availability, Cluster, LONG, MayFail, MixedCluster, SOON, Version, Writer, until,
+    Availability, Cluster, LONG, MayFail, MixedCluster, Outcome, SOON, SPEC, Version, Writer, until,
 };
 use serde_json::{Value, json};
 
-use super::{HOSTS, WRITES, apply, lead, replace, the_released_version_refuses_the_raised_log};
+use super::{HOSTS, WRITES, lead, replace};
 
 const DECLINED: &str = "  backup: {builtIn: false}\n";
 
@@ -18,13 +19,14 @@ fn a_cluster_of_0_7_is_upgraded_host_by_host_and_gets_the_built_in_backup_with_l
     let cluster = &mixed.cluster;
     cluster.form(&cluster.spec());
     let writer = Writer::start(cluster);
+    hosts_of_both_versions_reboot(&mixed);
     let availability = Availability::start(cluster);
     let steps: [fn(&MixedCluster); 5] = [
         the_level_waits_for_the_last_host,
         a_downgraded_host_leads,
         the_level_starts_the_backup_and_restarts_nothing,
         the_defaults_come_only_with_their_command,
-        |mixed| the_released_version_refuses_the_raised_log(mixed, Version::V0_7),
+        the_released_version_refuses_the_raised_log,
     ];
     for step in steps {
         step(&mixed);
@@ -34,11 +36,23 @@ fn a_cluster_of_0_7_is_upgraded_host_by_host_and_gets_the_built_in_backup_with_l
     assert_eq!(writer.verify(cluster).1, [""; 0], "acknowledged and lost");
 }
 
+fn hosts_of_both_versions_reboot(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    cluster.serves_during("the upgrade of cp1 and cp2", MayFail::AT_MOVES, || {
+        for host in ["cp1", "cp2"] {
+            replace(mixed, host, Version::Current);
+        }
+    });
+    cluster.serves_during("the reboots", MayFail::AT_FAILOVER, || {
+        for host in ["cp2", "cp3"] {
+            cluster.reboot(host, HOSTS);
+            cluster.await_whole_lease(HOSTS);
+        }
+    });
+}
+
 fn the_level_waits_for_the_last_host(mixed: &MixedCluster) {
     let cluster = &mixed.cluster;
-    for host in ["cp1", "cp2"] {
-        replace(mixed, host, Version::Current);
-    }
     for leader in ["cp3", "cp1"] {
         lead(cluster, leader, HOSTS);
         cluster.step(&format!("level 7 waits for cp3 while {leader} leads"));
@@ -55,12 +69,15 @@ fn the_level_waits_for_the_last_host(mixed: &MixedCluster) {
 fn a_downgraded_host_leads(mixed: &MixedCluster) {
     let cluster = &mixed.cluster;
     cluster.step("a downgraded host reads the change that a new leader has written");
-    apply(cluster, "cp1", "    scheduler: {extraArgs: {v: '1'}}\n").ok();
+    apply(cluster, "cp3", "    scheduler: {extraArgs: {v: '2'}}\n").ok();
     cluster.await_rollout(HOSTS);
     let written = cluster.active_spec("cp1");
     replace(mixed, "cp2", Version::V0_7);
     lead(cluster, "cp2", HOSTS);
     assert_eq!(cluster.active_spec("cp2"), written);
+    cluster.step("a change through a new host, under an old leader");
+    apply(cluster, "cp1", "    scheduler: {extraArgs: {v: '1'}}\n").ok();
+    cluster.await_rollout(HOSTS);
 }
 
 fn the_level_starts_the_backup_and_restarts_nothing(mixed: &MixedCluster) {
@@ -77,11 +94,24 @@ fn the_level_starts_the_backup_and_restarts_nothing(mixed: &MixedCluster) {
         assert_eq!(built_in(cluster, host), json!({}), "{host}");
     }
 
+    cluster.step("a host that does not report holds the level back");
+    lead(cluster, "cp1", HOSTS);
+    cluster.kill_agent("cp3");
+    cluster.await_silent("cp3");
+    let refusal = raise("--yes").refused_with(codes::FEATURE_LEVEL_UNSUPPORTED);
+    assert!(refusal.wrong.contains("cp3 (not reporting)"), "{refusal:?}");
+    cluster.start_agent("cp3");
+    cluster.await_ready(HOSTS);
+    cluster
+        .khactl("cp2", &["upgrade", "features"])
+        .refused_with(codes::NOT_CONFIRMED);
+
     cluster.step("raising the level announces the built-in backup, and starts it");
     let pids = || hosts.map(|host| cluster.component_pids(host));
     let before = pids();
-    for option in ["--dry-run", "--yes"] {
+    for (option, applied) in [("--dry-run", false), ("--yes", true)] {
         let output = raise(option).ok();
+        assert!(output.contains(&format!("\"applied\": {applied}")), "{output}");
         assert!(output.contains("spec.backup.builtIn"), "{output}");
     }
     let everywhere = json!({"cp1": true, "cp2": true, "cp3": true});
@@ -123,6 +153,29 @@ fn the_defaults_come_only_with_their_command(mixed: &MixedCluster) {
             .iter()
             .all(|it| it.code != codes::DEFAULTS_LACKING)
     });
+}
+
+fn the_released_version_refuses_the_raised_log(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    cluster.step("the released khad no longer starts, and harms nothing");
+    // A read through the quorum: cp3 has the entry.
+    cluster.active_spec("cp3");
+    cluster.stop_agent("cp3", Signal::TERM);
+    let released = Version::V0_7.binaries().join("khad");
+    let started = cluster.run("cp3", &released.to_string_lossy(), &[]);
+    assert!(
+        !started.is_ok() && started.stderr.contains("upgrade khad"),
+        "{started}"
+    );
+    cluster.await_silent("cp3");
+    cluster.start_agent("cp3");
+    cluster.await_ready(HOSTS);
+}
+
+#[track_caller]
+fn apply(cluster: &Cluster, host: &str, components: &str) -> Outcome {
+    cluster.write(host, SPEC, &(cluster.spec().yaml() + components));
+    cluster.khactl(host, &["config", "apply", "-f", SPEC])
 }
 
 /// For each copy of the built-in target that `host` lists, whether it has a full backup.

@@ -1,4 +1,4 @@
-//! A cluster of a released version with nodes is upgraded while its Pods use a Service and DNS.
+//! A cluster of 0.7.0 with nodes is upgraded while its Pods use a Service and DNS.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,43 +12,14 @@ use khactl_tests::{
 use super::{HOSTS, WRITES, lead, replace};
 
 const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "n1", "n2"];
+/// The Pods web-n1, web-n2 and db-0.
+const APPLICATIONS: usize = 3;
 /// The longest time for which the Service at the VIP may not answer. It leaves room for a loaded machine.
 const SERVICE_OUTAGE: Duration = Duration::from_secs(5);
 
 #[test]
-fn a_cluster_of_0_3_with_nodes_is_upgraded_host_by_host_and_no_pod_restarts() {
-    let mixed = MixedCluster::boot_with_nodes("e2eupnodes", HOSTS, 2, Version::V0_3);
-    let cluster = &mixed.cluster;
-    let sections = cluster.node_sections("controlPlane: schedulable");
-    cluster.form_from(&(cluster.spec().yaml() + &sections.replace(NO_POLICIES, "")));
-    cluster.join_nodes();
-    cluster.deploy_client_pods();
-    upgrade_without_restarts(&mixed, Version::V0_3, 0);
-    the_plan_points_to_newer_patch_releases(cluster);
-}
-
-#[test]
-fn a_cluster_of_0_4_with_fencing_and_a_service_at_the_vip_is_upgraded_and_no_pod_restarts() {
-    upgrade_with_applications("e2eupnodes4", Version::V0_4);
-}
-
-#[test]
-fn a_cluster_of_0_5_with_fencing_and_a_service_at_the_vip_is_upgraded_and_no_pod_restarts() {
-    upgrade_with_applications("e2eupnodes5", Version::V0_5);
-}
-
-#[test]
-fn a_cluster_of_0_6_with_fencing_and_a_service_at_the_vip_is_upgraded_and_no_pod_restarts() {
-    upgrade_with_applications("e2eupnodes6", Version::V0_6);
-}
-
-#[test]
 fn a_cluster_of_0_7_with_fencing_and_a_service_at_the_vip_is_upgraded_and_no_pod_restarts() {
-    upgrade_with_applications("e2eupnodes7", Version::V0_7);
-}
-
-fn upgrade_with_applications(name: &str, released: Version) {
-    let mixed = MixedCluster::boot_with_nodes(name, HOSTS, 2, released);
+    let mixed = MixedCluster::boot_with_nodes("e2eupnodes7", HOSTS, 2, Version::V0_7);
     let cluster = &mixed.cluster;
     let fencing = Fencing::start(cluster).unwrap();
     // The taint keeps the StatefulSet on the nodes, which have BMCs.
@@ -57,7 +28,7 @@ fn upgrade_with_applications(name: &str, released: Version) {
         Fencing::field(Duration::from_mins(1))
     );
     let spec = with_service_ports(&cluster.spec().yaml(), &[80]) + &cluster.node_sections(&fields);
-    // These fields require feature level 4.
+    // The cluster gets these fields after the upgrade.
     cluster.form_from(
         &spec
             .replace("startupGrace: 1m, ", "")
@@ -71,8 +42,7 @@ fn upgrade_with_applications(name: &str, released: Version) {
         .khactl("cp1", &["node", "check-fencing", &instance.node])
         .ok();
 
-    // The applications are web-n1, web-n2 and db-0.
-    let traffic = cluster.shop_traffic_during(|| upgrade_without_restarts(&mixed, released, 3));
+    let traffic = cluster.shop_traffic_during(|| upgrade_without_restarts(&mixed));
     cluster.step(&format!(
         "the Service at the VIP during the upgrade: {traffic:.2?}"
     ));
@@ -82,9 +52,10 @@ fn upgrade_with_applications(name: &str, released: Version) {
         "{traffic:?}"
     );
     cluster.await_shop();
+    the_plan_points_to_newer_patch_releases(cluster);
 
     // Every khad has just restarted, so the default grace would delay the fence by minutes.
-    cluster.step("a fencing setting of level 4 is accepted, and no node was fenced so far");
+    cluster.step("a fencing setting is accepted, and no node was fenced so far");
     cluster.write("cp1", SPEC, &spec);
     cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
     cluster.await_nodes(&ALL);
@@ -96,12 +67,12 @@ fn upgrade_with_applications(name: &str, released: Version) {
     fencing.survive(&database, NodeLoss::Partition).unwrap();
 }
 
-/// Upgrades every host and raises the feature level. `applications` is the number of Pods besides the add-ons and the clients.
-fn upgrade_without_restarts(mixed: &MixedCluster, released: Version, applications: usize) {
+/// Upgrades every host and raises the feature level.
+fn upgrade_without_restarts(mixed: &MixedCluster) {
     let cluster = &mixed.cluster;
     cluster.await_client_pods(&ALL);
     for host in ALL {
-        await_khanode(cluster, host, released);
+        await_khanode(cluster, host, Version::V0_7);
     }
     let before = until(
         "each node runs kube-proxy and a client, and CoreDNS has spread",
@@ -110,7 +81,7 @@ fn upgrade_without_restarts(mixed: &MixedCluster, released: Version, application
             let dns: BTreeSet<_> = cluster.dns_nodes().into_iter().collect();
             let pods = containers(cluster);
             let running = pods.iter().all(|pod| pod.contains("containerd://"));
-            (running && dns.len() == 2 && pods.len() == 2 * ALL.len() + 2 + applications)
+            (running && dns.len() == 2 && pods.len() == 2 * ALL.len() + 2 + APPLICATIONS)
                 .then_some(pods)
         },
     );
