@@ -5,7 +5,6 @@ use khactl_model::automation::Mandate;
 use khactl_model::command::OperationKind;
 use khactl_model::state::EVICT;
 use khactl_plan::operation::{self as plan, RepairRefusal, RestartVerdict, SKIP};
-use khactl_plan::spec::features::Requirement;
 use khactl_proto::v1::{self, begin_maintenance_request::Work};
 
 use super::follow::Follower;
@@ -16,7 +15,7 @@ use crate::reconcile::leader_loop;
 use crate::state::cluster::Cluster;
 use crate::state::member::Member;
 use crate::state::new_leader::wait_for_reports;
-use crate::state::{etcd_client, etcd_hashes, features};
+use crate::state::{etcd_client, etcd_hashes};
 use crate::time;
 
 pub(crate) const DISARMING: &str = "disarm etcd's alarms";
@@ -45,14 +44,6 @@ pub(crate) async fn run(
     let (context, kind, host) = describe(work);
     // The damaged host may have been the leader.
     caught_up(&member.cluster, context, LEADER_TIMEOUT).await?;
-    // Also checked here, because an older leader does not implement the call.
-    let feature = format!("the operation `{}`", kind.as_str());
-    features::require(
-        &member.cluster,
-        context,
-        Some(Requirement { level: 1, feature }),
-    )
-    .await?;
     let earlier = member.cluster.state().running(kind).map(|(id, _)| id);
     let message = v1::BeginMaintenanceRequest {
         actor: actor.to_owned(),

@@ -7,7 +7,6 @@ use khactl_plan::operation::{
     RebootSelection, RestartVerdict, awaits_first_report, begin_reboot, confirm_reboot,
     planned_reboots, reboot_targets, skipped_reboots,
 };
-use khactl_plan::spec::features::Requirement;
 use khactl_proto::v1;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +18,6 @@ use super::{LEADER_TIMEOUT, LOG_TIMEOUT, ProgressSender, caught_up, no_host, on_
 use crate::error::AgentError;
 use crate::reconcile::leader_loop::with_cluster_cx;
 use crate::state::cancellation;
-use crate::state::features;
 use crate::state::member::Member;
 use crate::state::new_leader::wait_for_reports;
 use crate::time;
@@ -38,7 +36,7 @@ pub(crate) async fn run(
 ) -> Result<(), AgentError> {
     let (progress, cluster) = (Progress::new(sender), &member.cluster);
     let own = cluster.record.host_name.as_str();
-    require_level(member).await?;
+    caught_up(&member.cluster, CONTEXT, LEADER_TIMEOUT).await?;
     // Only the leader knows which hosts it cannot ask whether they need a reboot.
     if request.if_required {
         let planned = cancellation::preparing(Box::pin(plan(member, request))).await?;
@@ -93,7 +91,7 @@ pub(crate) async fn plan(
     member: &Member,
     request: &v1::RebootRequest,
 ) -> Result<v1::RebootPlan, AgentError> {
-    require_level(member).await?;
+    caught_up(&member.cluster, CONTEXT, LEADER_TIMEOUT).await?;
     let own = member.cluster.record.host_name.as_str();
     on_leader(
         &member.cluster,
@@ -103,13 +101,6 @@ pub(crate) async fn plan(
         |mut leader, call| async move { Ok(leader.plan_reboot(call).await?.into_inner()) },
     )
     .await
-}
-
-/// Checked before the leader is asked, because an older leader does not implement the calls.
-async fn require_level(member: &Member) -> Result<(), AgentError> {
-    caught_up(&member.cluster, CONTEXT, LEADER_TIMEOUT).await?;
-    let needed = Requirement::new(2, "the operation `reboot`");
-    features::require(&member.cluster, CONTEXT, Some(needed)).await
 }
 
 fn describe<'a>(

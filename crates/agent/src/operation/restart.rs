@@ -4,7 +4,6 @@ use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
 use khactl_plan::operation::{RestartVerdict, begin_restart, check_restart};
-use khactl_plan::spec::features::requirement;
 use khactl_proto::v1;
 
 use super::follow::Follower;
@@ -12,7 +11,6 @@ use super::progress::Progress;
 use super::{LOG_TIMEOUT, ProgressSender, applied, no_host, on_leader};
 use crate::error::AgentError;
 use crate::reconcile::leader_loop;
-use crate::state::features;
 use crate::state::member::Member;
 use crate::state::new_leader::wait_for_reports;
 
@@ -31,13 +29,6 @@ pub(crate) async fn run(
     let progress = Progress::new(sender);
     let component = component_of(request)?;
     member.cluster.barrier_for(CONTEXT).await?;
-    // Also checked here, because an older leader does not implement the call.
-    features::require(
-        &member.cluster,
-        CONTEXT,
-        requirement(&begin_restart(component, &request.host)),
-    )
-    .await?;
     let earlier = member
         .cluster
         .state()

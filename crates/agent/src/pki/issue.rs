@@ -105,7 +105,7 @@ pub(super) fn profile_of(
     let mut extra_sans = spec.control_plane.api_server.extra_sans.clone();
     extra_sans.extend(spec.endpoint.iter().map(|endpoint| endpoint.host.clone()));
     extra_sans.extend(former_endpoints.unwrap_or_default());
-    // An agent of 0.1.0 expects this address even if extraArgs sets another range.
+    // At feature level 0, khad 0.7.0 expects this address even if extraArgs sets another range.
     let by_network = spec.network.first_service_address();
     extra_sans
         .extend((by_network != spec.kubernetes_service_address()).then(|| by_network.to_string()));

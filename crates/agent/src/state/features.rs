@@ -17,8 +17,8 @@ use crate::time;
 
 const RAISE: &str = "raise the cluster's feature level";
 
-/// Checks a command before it is proposed. The host that makes a command checks it, because an older leader accepts any spec;
-/// the leader checks what it is forwarded, because it has the hosts' reports.
+/// Checks a command before it is proposed. The leader checks again what it is forwarded, because it
+/// has the hosts' reports.
 ///
 /// # Errors
 /// The command needs a higher level than the cluster has, or raises the level above what a host supports.
