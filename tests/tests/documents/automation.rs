@@ -28,7 +28,6 @@ This page lists everything that khactl does without a command, and is generated 
 - A command replaces every command that the members it reaches know, whatever their clocks show. Between commands on two sides of a partition, the clocks decide.
 - Each member ends the pause by its own clock. A pause from a host whose clock is ahead lasts only the requested time, counted from its arrival.
 - At feature level 0, the cluster state cannot store a pause. Repeat the command for a member that was unreachable.
-- Agents of version 0.4.0 and older do not pause. While one of them leads, `khactl status` does not show the pause.
 
 ## Actions
 
