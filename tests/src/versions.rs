@@ -142,6 +142,7 @@ impl MixedCluster {
     /// Replaces a host's binaries, and restarts nothing.
     #[track_caller]
     pub fn replace_binaries(&self, host: &str, binaries: &Path) {
-        self.cluster.write(host, INSTALLED, &format!("{}\n", binaries.display()));
+        self.cluster
+            .write(host, INSTALLED, &format!("{}\n", binaries.display()));
     }
 }

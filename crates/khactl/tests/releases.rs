@@ -76,7 +76,10 @@ fn the_default_release_follows_a_source_directory_and_the_addons_follow_the_node
     for version in ["v1.34.3", current] {
         write_manifest(&dir.join("source"), version);
         let spec = generate();
-        assert!(spec.contains(&format!("kubernetesVersion: \"{version}\"")), "{spec}");
+        assert!(
+            spec.contains(&format!("kubernetesVersion: \"{version}\"")),
+            "{spec}"
+        );
     }
     let nodes = dir.join(format!("store/nodes-{current}"));
     fs::create_dir(&nodes).unwrap();

@@ -27,9 +27,13 @@ fn the_vip_never_has_two_holders_beside_0_7() {
     let oracle = Oracle::start(cluster.lab(), &[VIP.into()]).unwrap();
     let from = Duration::from_micros(now_us());
     for upgraded in ["cp1", "cp2"] {
-        cluster.serves_during(&format!("the upgrade of {upgraded}"), MayFail::AT_MOVES, || {
-            replace(&mixed, upgraded, Version::Current);
-        });
+        cluster.serves_during(
+            &format!("the upgrade of {upgraded}"),
+            MayFail::AT_MOVES,
+            || {
+                replace(&mixed, upgraded, Version::Current);
+            },
+        );
         for holder in ["cp1", "cp3"] {
             until(&format!("{holder} holds the VIP"), SOON, || {
                 cluster.khactl("cp1", &["vip", "transfer", holder]);
@@ -68,7 +72,9 @@ fn operations_cross_versions_in_both_directions() {
     let verify = format!("khactl backup verify {}", share.reading(&share.target()));
     for (leader, other) in [("cp2", "cp1"), ("cp1", "cp2")] {
         lead(cluster, leader, 4);
-        cluster.step(&format!("{other} rotates keys and reads the backups of {leader}"));
+        cluster.step(&format!(
+            "{other} rotates keys and reads the backups of {leader}"
+        ));
         cluster.sh(other, "khactl certs rotate-ca sealing-key lease-key --yes");
         cluster.sh(leader, "khactl backup create");
         writer.await_writes(WRITES);

@@ -85,7 +85,10 @@ impl Target for PeerCopies {
             directory: directory.to_owned(),
             after: after.to_owned(),
         };
-        let mut pages = self.step(self.client.clone().list(request)).await?.into_inner();
+        let mut pages = self
+            .step(self.client.clone().list(request))
+            .await?
+            .into_inner();
         while let Some(page) = self.step(pages.message()).await? {
             for (name, size) in &page.sizes {
                 visit(name, *size);

@@ -383,9 +383,7 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
     });
     let policies = match [present, next].map(|spec| spec.addons.has_network_policy()) {
         [false, true] => Some("every existing NetworkPolicy takes effect".to_owned()),
-        [true, false] => Some(
-            "NetworkPolicies are no longer enforced".to_owned(),
-        ),
+        [true, false] => Some("NetworkPolicies are no longer enforced".to_owned()),
         _ => None,
     };
     let sans = |spec: &ValidSpec| spec.control_plane.api_server.extra_sans.clone();

@@ -4,9 +4,9 @@ use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, READ_KEYS};
+use khactl_plan::restarted_components;
 use khactl_plan::spec::argument_files::{FileUse, states, uses};
 use khactl_plan::spec::encryption::{self, EncryptionConfig, Stored};
-use khactl_plan::restarted_components;
 use std::collections::BTreeSet;
 
 use crate::error::{AgentError, host_error};

@@ -151,10 +151,7 @@ async fn follow_sender(member: &Member) -> Sender {
                 let answer = answer.into_inner();
                 if let Ok(mut ledger) = serde_json::from_str::<Ledger>(&answer.json) {
                     ledger.unreported &= !answer.leading;
-                    member
-                        .monitoring
-                        .alerts
-                        .send_replace(ledger);
+                    member.monitoring.alerts.send_replace(ledger);
                 }
                 return if answer.leading {
                     Sender::Leader

@@ -82,8 +82,9 @@ async fn ask(member: &Member, host: &Host, pause: &Pause) -> Answer {
         json: pause.to_json(),
     };
     match tokio::time::timeout(PEER_TIMEOUT, peer.sync_automation(request)).await {
-        Ok(Ok(answer)) => serde_json::from_str(&answer.get_ref().json)
-            .unwrap_or_else(|_| unreachable()),
+        Ok(Ok(answer)) => {
+            serde_json::from_str(&answer.get_ref().json).unwrap_or_else(|_| unreachable())
+        }
         _ => unreachable(),
     }
 }

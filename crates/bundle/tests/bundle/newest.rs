@@ -17,4 +17,3 @@ fn only_a_release_of_the_requested_minor_is_accepted() {
     site.put("/release/stable-1.37.txt", b"v1.37.4\n");
     assert_eq!(newest().unwrap(), "v1.37.4");
 }
-

@@ -102,7 +102,9 @@ pub(super) async fn run(
 async fn ask(agent: &Agent, dry_run: bool) -> Result<UpgradeFeaturesResponse, Failure> {
     let mut admin = agent.connect().await?;
     let answer = admin.upgrade_features(UpgradeFeaturesRequest { dry_run });
-    let answer = answer.await.map_err(|status| failure(agent, CONTEXT, &status))?;
+    let answer = answer
+        .await
+        .map_err(|status| failure(agent, CONTEXT, &status))?;
     Ok(answer.into_inner())
 }
 

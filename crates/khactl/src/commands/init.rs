@@ -247,9 +247,9 @@ async fn download(
         .map_err(|status| failure(agent, CHECKING, &status))?;
     // The agent shows the warnings when it creates the cluster.
     refuse_blocking(&checked.into_inner().findings)?;
-    missing.iter().try_for_each(|(wanted, arch)| {
-        bundle::download(wanted, arch, args.from.as_deref(), output)
-    })
+    missing
+        .iter()
+        .try_for_each(|(wanted, arch)| bundle::download(wanted, arch, args.from.as_deref(), output))
 }
 
 /// Fails as `init` would after the download.

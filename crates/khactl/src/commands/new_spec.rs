@@ -171,11 +171,9 @@ pub(super) fn generate(
 pub(super) fn of_rerun(args: &NewSpecArgs, active: &str) -> Option<NewSpecArgs> {
     let active = ClusterSpec::parse_stored(active).ok()?;
     let version = active.control_plane.kubernetes_version?.to_string();
-    args.kubernetes.is_none().then(|| {
-        NewSpecArgs {
-            kubernetes: Some(version),
-            ..args.clone()
-        }
+    args.kubernetes.is_none().then(|| NewSpecArgs {
+        kubernetes: Some(version),
+        ..args.clone()
     })
 }
 

@@ -47,11 +47,16 @@ pub(super) async fn run(agent: &Agent, args: &RebootArgs, output: Output) -> Res
 /// Asks only if the reboot passes its checks, and would begin.
 async fn ask(agent: &Agent, request: &RebootRequest) -> Result<(), Failure> {
     let answer = agent.hosts().await?.plan_reboot(request.clone()).await;
-    let plan = answer.map_err(|status| refusal::failure(agent, "reboot", &status))?.into_inner();
+    let plan = answer
+        .map_err(|status| refusal::failure(agent, "reboot", &status))?
+        .into_inner();
     if plan.operation != 0 || plan.hosts.is_empty() {
         return Ok(());
     }
-    let what = format!("This drains and reboots, in this order: {}", plan.hosts.join(", "));
+    let what = format!(
+        "This drains and reboots, in this order: {}",
+        plan.hosts.join(", ")
+    );
     confirm(agent, "reboot", &what, "yes").await
 }
 

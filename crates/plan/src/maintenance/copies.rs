@@ -36,8 +36,7 @@ const DIFFERENT: [&str; 2] = [codes::ETCD_MISMATCH, codes::ETCD_NO_MAJORITY];
 /// Classifies a host's data from the statuses of several agents. Each agent knows its own host, and the leader also knows the hashes.
 pub fn copy_of(host: &str, statuses: &[ClusterStatus]) -> DataCopy {
     let problems = || statuses.iter().flat_map(|status| &status.problems);
-    let proves_unusable =
-        |p: &&Problem| UNUSABLE.contains(&p.code.as_str());
+    let proves_unusable = |p: &&Problem| UNUSABLE.contains(&p.code.as_str());
     if let Some(found) = problems().filter(proves_unusable).find(|p| p.host == host) {
         return DataCopy::Unusable(found.text.clone());
     }
@@ -48,8 +47,7 @@ pub fn copy_of(host: &str, statuses: &[ClusterStatus]) -> DataCopy {
         let mut lines = etcd.crash.iter().flat_map(|crash| &crash.last_lines);
         etcd.state != ComponentState::Ready && lines.any(|line| is_mismatch(line))
     });
-    let differ = stopped_by_check
-        || problems().any(|p| DIFFERENT.contains(&p.code.as_str()));
+    let differ = stopped_by_check || problems().any(|p| DIFFERENT.contains(&p.code.as_str()));
     let etcd = components.find(|found| found.host == host && is_etcd(found));
     if differ && !problems().any(|p| p.code == codes::ETCD_OUTVOTED) {
         return etcd.map_or(DataCopy::Unknown, |_| DataCopy::Disputed);

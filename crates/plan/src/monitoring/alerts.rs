@@ -321,8 +321,7 @@ impl Ledger {
                 })
                 .collect()
         };
-        self.unreported != other.unreported
-            || lasting(self) != lasting(other)
+        self.unreported != other.unreported || lasting(self) != lasting(other)
     }
 }
 

@@ -223,7 +223,9 @@ fn members(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     });
     let received = receivers.filter_map(|host| {
         let report = cx.report(host.id)?;
-        report.etcd_data_bytes.filter(|_| report.etcd_generation == host.etcd.generation)
+        report
+            .etcd_data_bytes
+            .filter(|_| report.etcd_generation == host.etcd.generation)
     });
     if let Some(record) = record_progress(cx, run, received.sum::<u64>() >> 20) {
         return record;

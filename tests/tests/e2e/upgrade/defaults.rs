@@ -111,7 +111,10 @@ fn the_level_starts_the_backup_and_restarts_nothing(mixed: &MixedCluster) {
     let before = pids();
     for (option, applied) in [("--dry-run", false), ("--yes", true)] {
         let output = raise(option).ok();
-        assert!(output.contains(&format!("\"applied\": {applied}")), "{output}");
+        assert!(
+            output.contains(&format!("\"applied\": {applied}")),
+            "{output}"
+        );
         assert!(output.contains("spec.backup.builtIn"), "{output}");
     }
     let everywhere = json!({"cp1": true, "cp2": true, "cp3": true});

@@ -48,7 +48,9 @@ fn a_cluster_of_0_1_is_upgraded_with_khad_stopped_and_reaches_level_6_by_itself(
             for name in RESTARTED {
                 until(&format!("{name} of {host} restarts"), LONG, || {
                     let pids = cluster.component_pids(host).remove(name)?;
-                    pids.iter().all(|pid| !before[name].contains(pid)).then_some(())
+                    pids.iter()
+                        .all(|pid| !before[name].contains(pid))
+                        .then_some(())
                 });
             }
         }
@@ -59,11 +61,16 @@ fn a_cluster_of_0_1_is_upgraded_with_khad_stopped_and_reaches_level_6_by_itself(
         writer.await_writes(WRITES);
     });
     let silence = writer.silence(from_us, now_us());
-    cluster.step(&format!("the longest time without a write was {silence:.1?}"));
+    cluster.step(&format!(
+        "the longest time without a write was {silence:.1?}"
+    ));
     assert!(silence <= MayFail::AT_FAILOVER.api_outage, "{silence:?}");
 
     let status = cluster.await_leaders_status();
-    assert_eq!((status.cluster_id, status.feature_level), (cluster_id, LEVEL));
+    assert_eq!(
+        (status.cluster_id, status.feature_level),
+        (cluster_id, LEVEL)
+    );
     cluster.assert_shop(&token);
     assert_eq!(writer.verify(cluster).1, [""; 0], "acknowledged and lost");
 }

@@ -188,11 +188,7 @@ async fn announce(
             .map(|host| cluster.peer(host.agent_address()))
             .collect();
         let calls = peers.into_iter().map(|mut peer| async move {
-            while peer
-                .withdraw_pods(request.clone())
-                .await
-                .is_err()
-            {
+            while peer.withdraw_pods(request.clone()).await.is_err() {
                 time::pause(RETRY).await;
             }
         });

@@ -112,19 +112,13 @@ fn settle(ledger: &mut Ledger, status: &ClusterStatus, now_ms: i64) -> String {
 #[test]
 fn each_subject_has_its_own_alert() {
     let ledger = &mut Ledger::default();
-    assert_eq!(
-        settle(ledger, &about("A", "", &["x"]), 0),
-        "A//x Firing"
-    );
+    assert_eq!(settle(ledger, &about("A", "", &["x"]), 0), "A//x Firing");
     *ledger = serde_json::from_str(&serde_json::to_string(&*ledger).unwrap()).unwrap();
     assert_eq!(
         settle(ledger, &about("A", "", &["x", "y"]), 20),
         "A//y Firing"
     );
-    assert_eq!(
-        settle(ledger, &about("A", "", &["y"]), 40),
-        "A//x Resolved"
-    );
+    assert_eq!(settle(ledger, &about("A", "", &["y"]), 40), "A//x Resolved");
 }
 
 #[test]
@@ -132,20 +126,26 @@ fn a_stored_alert_without_a_subject_lasts_as_long_as_any_subject() {
     let alerts = serde_json::to_value(firing()).unwrap()["alerts"].take();
     let stored = serde_json::json!({"alerts": alerts, "unreported": false});
     let ledger: &mut Ledger = &mut serde_json::from_value(stored).unwrap();
-    assert_eq!(settle(ledger, &about("A", "cp2", &["x"]), 40), "A/cp2/x Firing");
+    assert_eq!(
+        settle(ledger, &about("A", "cp2", &["x"]), 40),
+        "A/cp2/x Firing"
+    );
     assert_eq!(serde_json::to_value(&*ledger).unwrap()["by_subject"], true);
-    assert_eq!(settle(ledger, &status(&[]), 60), "A/cp2 Resolved, A/cp2/x Resolved");
+    assert_eq!(
+        settle(ledger, &status(&[]), 60),
+        "A/cp2 Resolved, A/cp2/x Resolved"
+    );
 }
 
 #[test]
 fn a_backup_alert_continues_on_the_next_backup_host() {
     let key = "KHA3250/cp1/s3";
-        let ledger = &mut Ledger::default();
-        let on = |host| about(codes::TARGET_FAILING, host, &["s3"]);
-        assert_eq!(settle(ledger, &on("cp1"), 0), format!("{key} Firing"));
-        assert_eq!(ledger.observe(&status(&[]), |_| false, AFTER, 500), []);
-        assert_eq!(settle(ledger, &on("cp2"), 600), "");
-        assert_eq!(settle(ledger, &status(&[]), 620), format!("{key} Resolved"));
+    let ledger = &mut Ledger::default();
+    let on = |host| about(codes::TARGET_FAILING, host, &["s3"]);
+    assert_eq!(settle(ledger, &on("cp1"), 0), format!("{key} Firing"));
+    assert_eq!(ledger.observe(&status(&[]), |_| false, AFTER, 500), []);
+    assert_eq!(settle(ledger, &on("cp2"), 600), "");
+    assert_eq!(settle(ledger, &status(&[]), 620), format!("{key} Resolved"));
 }
 
 #[test]
