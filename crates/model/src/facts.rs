@@ -416,7 +416,7 @@ pub struct HostReport {
     /// The restart requests that the host had received when it made this report: [`crate::state::Host::restarts`].
     #[serde(default)]
     pub restarts: BTreeMap<ComponentName, RestartId>,
-    /// The components that still run with earlier arguments or keys, and restart in the host's next turn. Empty from older agents.
+    /// The components that still run with earlier arguments or keys, and restart in the host's next turn.
     #[serde(default)]
     pub outdated: Vec<ComponentName>,
     /// While its own init, join or recovery runs: the steps that only the host can check, each with what it waits for, if anything.
@@ -428,10 +428,10 @@ pub struct HostReport {
     /// The directory of the bundle of the upgrade in progress, once this host has verified it.
     #[serde(default)]
     pub next_bundle: String,
-    /// The free space of the file system with etcd's data, also while etcd is down; `None` from older agents.
+    /// The free space of the file system with etcd's data, also while etcd is down.
     #[serde(default)]
     pub etcd_free_bytes: Option<u64>,
-    /// The size of etcd's data directory, with a database that is still being received; `None` from older agents.
+    /// The size of etcd's data directory, with a database that is still being received.
     #[serde(default)]
     pub etcd_data_bytes: Option<u64>,
     /// The revision, compacted revision and hash that etcd logged when its startup check found a peer with another hash.
@@ -440,7 +440,7 @@ pub struct HostReport {
     /// This host's latest comparison found that etcd's members have different data.
     #[serde(default)]
     pub etcd_differs: bool,
-    /// The kernel's boot id; empty from older agents.
+    /// The kernel's boot id.
     #[serde(default)]
     pub boot_id: String,
     /// The operating system asks for a reboot.

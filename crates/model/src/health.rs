@@ -12,10 +12,10 @@ pub struct Observation {
     pub host_id: u64,
     /// Tells two observations of one host apart. Only that host's clock can interpret it.
     pub made_ms: u64,
-    /// Its wall clock at that moment, in milliseconds since the Unix epoch. An older agent does not send it.
+    /// Its wall clock at that moment, in milliseconds since the Unix epoch.
     pub wall_ms: Option<i64>,
     pub up: Uptimes,
-    /// By the peer's host ID. The agents' port of a peer with an older agent is not measured.
+    /// By the peer's host ID.
     pub links: BTreeMap<u64, LinkFact>,
     /// Synchronous writes to the disk with etcd's data.
     pub disk: Option<Timing>,
@@ -23,7 +23,7 @@ pub struct Observation {
     pub cpu: Option<Timing>,
     /// Readiness checks of its API server, which include a read from etcd. `None` while that server starts or stops.
     pub api: Option<Timing>,
-    /// `None`: khad runs no API server on this host, or is older.
+    /// `None`: khad runs no API server on this host.
     pub demand: Option<Demand>,
     /// Work of khactl's own, such as a backup, loads the host.
     pub busy: bool,
@@ -47,7 +47,7 @@ pub struct Observation {
     pub suspect_data: BTreeSet<u64>,
     #[serde(skip_serializing_if = "Diagnosis::is_empty")]
     pub diagnosis: Diagnosis,
-    /// `None`: it has no results, or an older agent.
+    /// `None`: it has no results.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<crate::nodes::NodeProbes>,
 }
@@ -163,7 +163,7 @@ pub struct NetworkStatus {
     pub links: Vec<LinkStatus>,
 }
 
-/// A figure is `None` if it is not measured: the host is down, has an older agent, or has no such component.
+/// A figure is `None` if it is not measured: the host is down, or has no such component.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostMeasurements {

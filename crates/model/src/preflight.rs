@@ -225,7 +225,7 @@ pub enum FullSize {
     Lost {
         /// Bytes.
         mtu: u32,
-        /// The largest size that was answered. An older agent does not search for it.
+        /// The largest size that was answered.
         #[serde(default)]
         passes: Option<u32>,
     },

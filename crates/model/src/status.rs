@@ -69,7 +69,7 @@ pub struct ClusterStatus {
     /// The members and nodes in maintenance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub maintenance: Vec<String>,
-    /// The links between the members; absent if an older agent leads.
+    /// The links between the members; absent on a damaged or removed host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<crate::health::NetworkStatus>,
     /// The probes of the built-in pod network; absent without that network, or without a leader that assesses them.

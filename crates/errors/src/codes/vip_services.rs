@@ -13,7 +13,8 @@ sections! {
             "Remove the `hostPort`, set its `hostIP` to the host's own address, or move the Pod to another node.";
         SERVICES_NOT_CURRENT = "KHA4702",
             "A host cannot read the Services from the API, or cannot pass them to khavip. khavip keeps those that it has.",
-            "Fix the API's problems first. If khavip refuses the Services, see `khactl logs khavip`.";
+            "Fix the API's problems first. If khavip refuses the Services, \
+             see `khactl logs khavip`.";
         SERVICE_ADDRESS_NOT_PUBLISHED = "KHA4703",
             "A Service answers at the VIP, but its status does not show the address.",
             "Upgrade the control plane and the nodes to Kubernetes 1.30 or later, and leave the feature gate `LoadBalancerIPMode` on. \

@@ -145,7 +145,7 @@ async fn hosts(agent: &Agent, wanted: &Names) -> Result<Vec<String>, Failure> {
         let members = status::read(agent).await?.hosts;
         names.extend(members.into_iter().map(|host| host.name));
     }
-    // A cluster without nodes, or an older agent, refuses.
+    // A cluster without nodes refuses.
     if *wanted != Names::Members
         && let Ok(answer) = agent.node_list().await?.list(ListNodesRequest {}).await
     {

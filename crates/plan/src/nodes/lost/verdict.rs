@@ -14,7 +14,7 @@ use crate::nodes::has_kubelet;
 pub struct Evidence<'a> {
     pub spec: &'a ClusterSpec,
     pub state: &'a ClusterState,
-    /// Raft's voters. One that does not probe, such as an older agent, never counts toward the majority.
+    /// Raft's voters. One that does not probe never counts toward the majority.
     pub voters: &'a BTreeSet<u64>,
     pub observations: &'a Observations,
     /// The node agents' reports, and the previous verdict.
