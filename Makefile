@@ -54,7 +54,7 @@ help: ## list the targets
 	@sed -n 's/^##@ \(.*\)/\n\1/p; s/^\([a-z0-9-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 26
 
 lab-build:
-	@$(MAKE) $(SIDE_BY_SIDE) build node-binaries COMPILE_STAGE='scripts/build/stage build "compiling khad, khavip, khanode and khactl; the last few steps take longest"'
+	@$(MAKE) $(SIDE_BY_SIDE) build node-binaries COMPILE_STAGE='scripts/build/stage build "compiling khad, khavip, khanode, khactl and the lab; the last few steps take longest"'
 
 lab: lab-build ## start three hosts and two nodes, kill the VIP holder, the leader and a node, print the outage of the API and of a web application
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --nodes $(KHACTL_NODES)
@@ -84,8 +84,8 @@ node-binaries: kube
 	@[ $(KHACTL_NODES) = 0 ] || scripts/build/stage nodes "fetching the kubelet, containerd and the images (once)" scripts/fetch/node-binaries
 
 # Naming a test, a small one, gives the dependencies the features that they have in the tests' build, so that neither build repeats the other.
-build: rocksdb ## compile khad, khavip, khanode and khactl
-	@$(ENV); $(COMPILE_STAGE) cargo build --locked --workspace --bin khad --bin khavip --bin khanode --bin khactl --test root_realtime
+build: rocksdb ## compile khad, khavip, khanode, khactl and khactl-lab
+	@$(ENV); $(COMPILE_STAGE) cargo build --locked --workspace --bin khad --bin khavip --bin khanode --bin khactl --bin khactl-lab --test root_realtime
 
 cargo-config: rocksdb ## let plain cargo and editors use the cache's RocksDB and build directory, through .cargo/config.toml
 	@mkdir -p .cargo
@@ -145,10 +145,10 @@ docs: setup ## build the documentation as a book into book/ in the cache
 
 ##@ Packaging
 
-package: setup-build ## build the release .deb, RPM and tarball into packages/ in the cache
+package: setup-build ## build the release .deb, RPM and tarball, and the lab's archive, into packages/ in the cache
 	@scripts/build/rocksdb-source
 	@echo "package: compiling the release build (about 45 minutes on two slow cores, the first time)"
-	@KHACTL_ROCKSDB=source $(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl-node -p khactl --bins
+	@KHACTL_ROCKSDB=source $(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl-node -p khactl -p khactl-lab-cli --bins
 	@packaging/build
 
 package-arm64: ## cross-compile the packages for arm64 into arm64/packages/ in the cache

@@ -93,12 +93,12 @@ jobs:
       - uses: actions/attest@v4
         if: ${{ !github.event.repository.private }}
         with:
-          subject-path: release/*amd64.deb, release/*x86_64.rpm, release/*amd64.tar.gz
+          subject-path: release/*amd64.deb, release/*x86_64.rpm, release/khactl-[0-9]*amd64.tar.gz
           sbom-path: release/khactl-${{ steps.merge.outputs.version }}-linux-amd64.cdx.json
       - uses: actions/attest@v4
         if: ${{ !github.event.repository.private }}
         with:
-          subject-path: release/*arm64.deb, release/*aarch64.rpm, release/*arm64.tar.gz
+          subject-path: release/*arm64.deb, release/*aarch64.rpm, release/khactl-[0-9]*arm64.tar.gz
           sbom-path: release/khactl-${{ steps.merge.outputs.version }}-linux-arm64.cdx.json
       - name: Publish
         env:

@@ -8,11 +8,11 @@ use tonic::Code;
 
 use crate::cli::Format;
 
-pub(crate) use khactl_proto::Error as Failure;
+pub use khactl_proto::Error as Failure;
 
 /// The exit codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Exit {
+pub enum Exit {
     /// The reader closed stdout early (`| head`), which is not a failure.
     OutputClosed = 0,
     Failed = 1,
@@ -32,7 +32,7 @@ impl Exit {
 }
 
 /// An invalid command line.
-pub(crate) fn usage(cause: impl std::fmt::Display) -> Failure {
+pub fn usage(cause: impl std::fmt::Display) -> Failure {
     Failure {
         kind: Code::InvalidArgument,
         ..Failure::new(
@@ -45,7 +45,7 @@ pub(crate) fn usage(cause: impl std::fmt::Display) -> Failure {
 }
 
 /// Output that could not be written.
-pub(crate) fn unwritten(error: &std::io::Error) -> Failure {
+pub fn unwritten(error: &std::io::Error) -> Failure {
     let mut failure = Failure::new(
         codes::OUTPUT_NOT_WRITTEN,
         "print the result",

@@ -1,17 +1,17 @@
 //! The `khactl` command line: parses arguments, calls the agent and prints the response.
 //!
-//! All decisions about a cluster are made by the agent. This crate is a library so that tests can check the command line against the
-//! documentation.
+//! All decisions about a cluster are made by the agent. This crate is a library so that tests can
+//! check the command line against the documentation, and so that `khactl-lab` can share it.
 
 mod address;
 pub mod cli;
 mod commands;
 mod connection;
 mod contexts;
-mod failure;
+pub mod failure;
 mod identity;
 mod interruption;
-mod output;
+pub mod output;
 mod printable;
 mod progress;
 mod refusal;
@@ -24,16 +24,26 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::cli::{Cli, Format, with_suggestion};
+pub use crate::commands::shared;
+use crate::failure::Failure;
 
 /// Runs one command line; what it prints and the exit code are the documented ones.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let cli = match Cli::read(&arguments) {
+    run_with(&arguments, |cli| commands::run(cli, &arguments))
+}
+
+/// Parses a command line, passes it to `command`, and prints a failure of either.
+pub fn run_with(
+    arguments: &[OsString],
+    command: impl FnOnce(&Cli) -> Result<ExitCode, Failure>,
+) -> ExitCode {
+    let cli = match Cli::read(arguments) {
         Ok(cli) => cli,
-        Err(error) => return usage(&with_suggestion(error, &arguments), &arguments),
+        Err(error) => return usage(&with_suggestion(error, arguments), arguments),
     };
     let format = cli.output;
-    match commands::run(&cli) {
+    match command(&cli) {
         Ok(code) => code,
         Err(failure) => {
             failure::print(&failure, format);

@@ -12,8 +12,8 @@ use crate::printable::printable;
 
 /// stdout, in the format that was asked for.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Output {
-    pub(crate) format: Format,
+pub struct Output {
+    pub format: Format,
 }
 
 impl Output {
@@ -29,7 +29,7 @@ impl Output {
     }
 
     /// Prints `value` as JSON or YAML, or `text` in the table format.
-    pub(crate) fn show(
+    pub fn show(
         self,
         value: &impl Serialize,
         text: impl FnOnce() -> String,
@@ -44,7 +44,7 @@ impl Output {
 }
 
 /// Prints text with a newline and with its control characters escaped, and flushes.
-pub(crate) fn line(text: &str) -> Result<(), Failure> {
+pub fn line(text: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     writeln!(stdout, "{}", printable(text))
         .and_then(|()| stdout.flush())
@@ -71,7 +71,7 @@ pub(crate) fn bytes(data: &[u8]) -> Result<(), Failure> {
 }
 
 /// A table whose columns are separated only by spaces, so that other tools can split them.
-pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+pub fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table
         .load_style(TableStyle::new())

@@ -54,7 +54,7 @@ fn long_an_installed_khactl_downloads_a_bundle_and_runs_the_demo() {
     let home = tempfile::tempdir_in("/var/lib/khactl").unwrap();
     let bin = home.path().join("bin");
     fs::create_dir(&bin).unwrap();
-    for binary in ["khactl", "khad", "khavip"] {
+    for binary in ["khactl", "khactl-lab", "khad", "khavip"] {
         fs::copy(binaries_dir().join(binary), bin.join(binary)).unwrap();
     }
     // As in /usr/bin, there are other binaries. The lab must use the bundle's.

@@ -138,6 +138,11 @@ sections! {
         ARCHIVE_CLUSTER_MISMATCH = "KHA0944",
             "The archive belongs to another cluster than `--cluster` names.",
             "Check the archive's name and the ID.";
+        LAB_NOT_INSTALLED = "KHA0950",
+            "`khactl lab` needs the program `khactl-lab` in the directory of khactl. It is \
+             missing, or cannot be run. The packages do not contain it.",
+            "[Install the lab](getting-started/lab.md#the-lab-from-an-installed-khactl), or run \
+             `make lab` in a clone of the repository.";
         DASHBOARD_NOT_SERVED = "KHA0960",
             "The dashboard cannot be served, usually because its port is taken.",
             "Choose another `--port`, or omit it.";

@@ -35,13 +35,14 @@ mod node_fence;
 mod node_list;
 mod node_move;
 mod operation;
-mod outage;
+pub mod outage;
 mod preflight;
 mod reboot;
 mod recover;
 mod remove;
 mod reset;
 mod restart;
+pub mod shared;
 mod spec_file;
 mod status;
 mod support_bundle;
@@ -52,6 +53,7 @@ mod upgrade;
 mod user;
 mod version;
 
+use std::ffi::OsString;
 use std::future::Future;
 use std::process::ExitCode;
 
@@ -62,7 +64,7 @@ use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::Output;
 
-pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
+pub(crate) fn run(cli: &Cli, arguments: &[OsString]) -> Result<ExitCode, Failure> {
     let output = Output { format: cli.output };
     let agent = || {
         let agent = Agent::of(cli)?;
@@ -131,7 +133,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::SupportBundle(args) => block_on(support_bundle::run(&agent()?, args, output)),
         Command::User(command) => block_on(user::run(&agent()?, command, output)),
         Command::Context(command) => context::run(cli, command, output),
-        Command::Lab(command) => return lab::run(command, output),
+        Command::Lab(_) => Err(lab::hand_over(arguments)),
         Command::Explain { code } => explain::run(code, output),
         Command::Version => version::run(output),
         Command::Completion { shell, words } => completion::run(*shell, words),
@@ -141,7 +143,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
 }
 
 /// Runs an async command to completion on this thread.
-fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use khactl_errors::codes;
-use khactl_lab::measure::now_us;
+use khactl_measure::now_us;
 use khactl_proto::v1::progress::State;
 use khactl_proto::v1::{LeaveCallRequest, Progress};
 use khactl_proto::{CALL_HEADER, STEP_TIMEOUT};

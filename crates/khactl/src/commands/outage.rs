@@ -1,34 +1,35 @@
-//! The clients that measure outages, and their report. `khactl check --failover` and the lab share them.
+//! The clients that measure outages, and their report. `khactl check --failover` and the lab share
+//! them.
 
-pub(super) mod api;
-pub(super) mod kubeconfig;
-pub(super) mod probe;
+pub mod api;
+pub mod kubeconfig;
+pub mod probe;
 
-use khactl_lab::measure::{Sample, SampleKind, Tally, now_us};
+use khactl_measure::{Sample, SampleKind, Tally, now_us};
 use serde::Serialize;
 
 use crate::output::table;
 
 /// client-go has no timeout of its own, and closes a connection that has been silent for this long.
-pub(super) const WAITING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(45);
+pub const WAITING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(45);
 
 /// What clients observed during one event.
 #[derive(Debug, Serialize)]
-pub(super) struct Event {
-    pub(super) name: String,
-    pub(super) connects: Tally,
+pub struct Event {
+    pub name: String,
+    pub connects: Tally,
     /// The writes of a client that reconnects after a short timeout. They show when writes are possible again.
-    pub(super) writes: Tally,
+    pub writes: Tally,
     /// The writes of a client that waits for each answer, as controllers, kubelets and Helm do.
-    pub(super) waiting_writes: Tally,
+    pub waiting_writes: Tally,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) reads: Option<Tally>,
+    pub reads: Option<Tally>,
     /// The changes that a watch delivered, and how often it broke or could not be opened.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) watch: Option<Tally>,
+    pub watch: Option<Tally>,
     /// The requests to a web application at the VIP.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) web: Option<Tally>,
+    pub web: Option<Tally>,
 }
 
 /// An attempt that began at `at_us` and has just ended.
@@ -48,7 +49,7 @@ pub(super) fn ms(micros: u64) -> String {
 }
 
 /// A table with its legend. All events must have the same clients.
-pub(super) fn render(events: &[Event]) -> String {
+pub fn render(events: &[Event]) -> String {
     let counts = |tally: &Tally| format!("{} / {}", tally.ok, tally.failed);
     let both = |tally: &Tally| [ms(tally.gap_us), counts(tally)];
     let rows = events.iter().map(|event| {

@@ -75,7 +75,7 @@ fn leaders(cluster: &Cluster) -> Option<Vec<String>> {
 /// khad starts the khavip that is beside its own binary, so khad is a copy.
 fn binaries_with_a_slow_khavip() -> TempDir {
     let (directory, real) = (tempfile::tempdir().unwrap(), Version::Current.binaries());
-    for name in ["khad", "khactl", "khanode"] {
+    for name in ["khad", "khactl", "khactl-lab", "khanode"] {
         fs::copy(real.join(name), directory.path().join(name)).unwrap();
     }
     let script = format!(

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use hyper::{Method, Request, Response, StatusCode, header};
 use khactl_errors::chain;
-use khactl_lab::measure::{Sample, SampleKind, now_us};
+use khactl_measure::{Sample, SampleKind, now_us};
 use khactl_tls::http::{Connection, Tls};
 use tokio::task::JoinSet;
 
@@ -21,7 +21,7 @@ use super::sample;
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// Calls the API; connects again after every failure.
-pub(crate) struct Api {
+pub struct Api {
     access: Access,
     timeout: Duration,
     open: Option<Open>,
@@ -35,7 +35,7 @@ struct Open {
 
 impl Api {
     /// `timeout` is for one call, the connect included.
-    pub(crate) fn new(access: Access, timeout: Duration) -> Self {
+    pub fn new(access: Access, timeout: Duration) -> Self {
         Self {
             access,
             timeout,
@@ -44,7 +44,7 @@ impl Api {
     }
 
     /// One call. After an error it is unknown whether it took effect.
-    pub(crate) async fn call(
+    pub async fn call(
         &mut self,
         method: Method,
         path: &str,
@@ -67,7 +67,7 @@ impl Api {
     }
 
     /// One timed call. A GET counts as a read, and any other as a write.
-    pub(crate) async fn sample(&mut self, method: Method, path: &str, body: String) -> Sample {
+    pub async fn sample(&mut self, method: Method, path: &str, body: String) -> Sample {
         let kind = if method == Method::GET {
             SampleKind::Read
         } else {

@@ -41,7 +41,7 @@ struct UserEntry {
 
 /// The API server's address and the TLS configuration.
 #[derive(Clone)]
-pub(crate) struct Access {
+pub struct Access {
     /// `ADDRESS:PORT`
     pub(crate) server: String,
     /// The name that the server's certificate must have.
@@ -51,7 +51,7 @@ pub(crate) struct Access {
     pub(crate) has_others: bool,
 }
 
-pub(crate) fn read(path: &Path) -> Result<Access, Failure> {
+pub fn read(path: &Path) -> Result<Access, Failure> {
     let unusable = |cause: String| {
         Failure::new(
             codes::LAB_KUBECONFIG_INVALID,

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use khactl_errors::chain;
-use khactl_lab::measure::{Sample, SampleKind, now_us};
+use khactl_measure::{Sample, SampleKind, now_us};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -16,18 +16,18 @@ use tokio::time::MissedTickBehavior;
 use crate::failure::Failure;
 
 #[derive(Clone, Copy)]
-pub(crate) struct Probe {
-    pub(crate) target: SocketAddr,
-    pub(crate) every: Duration,
+pub struct Probe {
+    pub target: SocketAddr,
+    pub every: Duration,
     /// For one attempt. It also bounds the number of concurrent attempts.
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
     /// Whether each connection requests a web page.
-    pub(crate) http: bool,
+    pub http: bool,
 }
 
 impl Probe {
     /// Passes on every attempt that starts before `until` completes.
-    pub(crate) async fn run(
+    pub async fn run(
         self,
         until: impl Future<Output = ()>,
         mut record: impl FnMut(Sample) -> Result<(), Failure>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hyper::{Method, StatusCode};
 use khactl_errors::codes;
-use khactl_lab::measure::{Sample, SampleKind, now_us};
+use khactl_measure::{Sample, SampleKind, now_us};
 use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, sleep};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use khactl_errors::codes;
-use khactl_lab::measure::{Sample, SampleKind, micros, tally};
+use khactl_measure::{Sample, SampleKind, micros, tally};
 
 use super::CONTEXT;
 use crate::commands::outage::{Event, ms};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use khactl_errors::codes;
-use khactl_lab::measure::{SampleKind, micros, now_us};
+use khactl_measure::{SampleKind, micros, now_us};
 use khactl_proto::v1::TransferRequest;
 
 use super::clients::CONNECT_TIMEOUT;

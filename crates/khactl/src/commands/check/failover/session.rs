@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use khactl_errors::{chain, codes};
-use khactl_lab::measure::now_us;
+use khactl_measure::now_us;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::clients::{self, Clients};

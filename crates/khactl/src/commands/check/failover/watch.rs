@@ -1,6 +1,6 @@
 //! `--watch`: reports each outage. One begins with a failed attempt, and is over when every client is served after the last one.
 
-use khactl_lab::measure::{Sample, micros, now_us};
+use khactl_measure::{Sample, micros, now_us};
 
 use super::clients::CONNECT_TIMEOUT;
 use super::history;

@@ -4,23 +4,24 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use khactl::cli::{Format, LabDemoArgs};
+use khactl::failure::Failure;
+use khactl::output::{Output, line};
+use khactl::shared::backup_status;
+use khactl::shared::outage::{self, Event};
 use khactl_errors::{chain, codes};
 use khactl_lab::measure::{Measurement, Sample, SampleKind, now_us, tally};
 use khactl_lab::{Lab, LabOptions, VIP};
 use khactl_model::status::states;
 use serde::Serialize;
 
-use super::cluster::{KUBECONFIG, PORT, boot, form, how_to_use, status, write_private};
-use super::kubectl::kubectl;
-use super::wait::{print_progress, wait};
-use super::workload::{
+use crate::cluster::{KUBECONFIG, PORT, boot, form, how_to_use, status, write_private};
+use crate::kubectl::kubectl;
+use crate::wait::{print_progress, wait};
+use crate::workload::{
     Scaling, WEB_PORT, Workload, await_requests, await_withdrawal, browse, busy_node,
 };
-use super::{failed, log};
-use crate::cli::{Format, LabDemoArgs};
-use crate::commands::outage::{self, Event};
-use crate::failure::Failure;
-use crate::output::{Output, line};
+use crate::{failed, log};
 
 const HOSTS: usize = 3;
 /// The cluster counts as serving again once it has acknowledged this many writes after an event.
@@ -38,7 +39,7 @@ struct Report {
     deployment: Option<Scaling>,
 }
 
-pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
     let options = LabOptions {
         hosts: HOSTS,
         workers: args.workers,
@@ -244,7 +245,7 @@ fn verify(lab: &Lab, written: &[Sample]) -> Result<(usize, Vec<String>), Failure
     let mut lines = String::new();
     for sample in written {
         // Writing into a string does not fail.
-        let _ = writeln!(lines, "{}", super::probe::json(sample));
+        let _ = writeln!(lines, "{}", crate::probe::json(sample));
     }
     let unusable = |cause: String| {
         Failure::new(
@@ -279,8 +280,7 @@ fn verify(lab: &Lab, written: &[Sample]) -> Result<(usize, Vec<String>), Failure
 fn backups(lab: &Lab) -> String {
     let status = lab.hosts().iter().find_map(|host| status(lab, host.name()));
     let backup = status.and_then(|status| status.backup);
-    let lines = crate::commands::status::backup::render(backup.as_ref(), crate::timestamp::now());
-    format!("\n\n{lines}")
+    format!("\n\n{}", backup_status(backup.as_ref()))
 }
 
 fn render(report: &Report) -> String {

@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
+use khactl::cli::LabProbeArgs;
+use khactl::failure::Failure;
+use khactl::output::line;
+use khactl::shared::outage::probe::Probe;
 use khactl_lab::measure::Sample;
 
-use super::until_closed::until_closed;
-use crate::cli::LabProbeArgs;
-use crate::commands::outage::probe::Probe;
-use crate::failure::Failure;
-use crate::output::line;
+use crate::until_closed::until_closed;
 
 /// Longer than any healthy connect on a switch.
 const TIMEOUT: Duration = Duration::from_millis(300);
 /// Allows for a balancer that has to try a second backend.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn run(args: &LabProbeArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &LabProbeArgs) -> Result<(), Failure> {
     let probe = Probe {
         target: args.target,
         every: Duration::from_millis(args.every_ms),
@@ -28,7 +28,7 @@ pub(super) async fn run(args: &LabProbeArgs) -> Result<(), Failure> {
 }
 
 /// A sample as the one line that readers of a measurement expect.
-pub(super) fn json(sample: &Sample) -> String {
+pub(crate) fn json(sample: &Sample) -> String {
     // Numbers, flags and strings always have a JSON form.
     serde_json::to_string(sample).unwrap_or_default()
 }

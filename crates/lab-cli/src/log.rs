@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
 
+use khactl::failure::Failure;
 use khactl_lab::Lab;
 
-use super::cluster::cache;
-use crate::failure::Failure;
+use crate::cluster::cache;
 
 /// It is in the cache, because a lab's own directory is deleted with the lab.
 fn path(lab: &Lab) -> Option<PathBuf> {
@@ -15,7 +15,7 @@ fn path(lab: &Lab) -> Option<PathBuf> {
 }
 
 /// Runs `work` with an empty log, and names that in a failure. The lab also runs if the log cannot be written.
-pub(super) fn during<T>(
+pub(crate) fn during<T>(
     lab: &Lab,
     work: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
@@ -36,7 +36,7 @@ pub(super) fn during<T>(
     })
 }
 
-pub(super) fn record(lab: &Lab, text: &str) {
+pub(crate) fn record(lab: &Lab, text: &str) {
     if let Some(Ok(mut file)) = path(lab).map(|path| File::options().append(true).open(path)) {
         // One write, because several hosts join at the same time.
         let _ = file.write_all(format!("{text}\n").as_bytes());

@@ -2,16 +2,16 @@
 
 use std::process::ExitCode;
 
+use khactl::cli::{LabCutArgs, LabExecArgs, LabHostArgs, LabImpairArgs, LabName as LabNameArgs};
+use khactl::failure::{self, Failure};
+use khactl::output::{Output, line, table};
 use khactl_errors::{chain, codes};
 use khactl_lab::{CLIENT, Fault, Impairment, Lab, LabName, LabStatus};
 
-use super::cluster::KUBECONFIG;
-use super::failed;
-use crate::cli::{LabCutArgs, LabExecArgs, LabHostArgs, LabImpairArgs, LabName as LabNameArgs};
-use crate::failure::{self, Failure};
-use crate::output::{Output, line, table};
+use crate::cluster::KUBECONFIG;
+use crate::failed;
 
-pub(super) fn status(lab: &LabNameArgs, output: Output) -> Result<(), Failure> {
+pub(crate) fn status(lab: &LabNameArgs, output: Output) -> Result<(), Failure> {
     let context = failed("show the lab");
     let status = Lab::open(&lab.name)
         .and_then(|lab| lab.status())
@@ -41,7 +41,7 @@ fn render(status: &LabStatus) -> String {
     lines.join("\n")
 }
 
-pub(super) fn act(
+pub(crate) fn act(
     args: &LabHostArgs,
     verb: &str,
     action: impl FnOnce(&Lab, &str) -> khactl_lab::Result<()>,
@@ -51,7 +51,7 @@ pub(super) fn act(
     action(&lab, &args.host).map_err(&context)
 }
 
-pub(super) fn cut(args: &LabCutArgs) -> Result<(), Failure> {
+pub(crate) fn cut(args: &LabCutArgs) -> Result<(), Failure> {
     let context = failed("cut");
     let lab = Lab::open(&args.lab.name).map_err(&context)?;
     match &args.from {
@@ -62,7 +62,7 @@ pub(super) fn cut(args: &LabCutArgs) -> Result<(), Failure> {
     .map_err(&context)
 }
 
-pub(super) fn impair(args: &LabImpairArgs) -> Result<(), Failure> {
+pub(crate) fn impair(args: &LabImpairArgs) -> Result<(), Failure> {
     let chosen = &args.fault;
     let faults = [
         chosen.mtu.map(Fault::Mtu),
@@ -89,14 +89,14 @@ pub(super) fn impair(args: &LabImpairArgs) -> Result<(), Failure> {
         .map_err(failed("impair"))
 }
 
-pub(super) fn down(lab: &LabNameArgs) -> Result<(), Failure> {
+pub(crate) fn down(lab: &LabNameArgs) -> Result<(), Failure> {
     let name = LabName::new(lab.name.as_str()).map_err(failed("take the lab down"))?;
     Lab::take_down(&name).map_err(failed("take the lab down"))?;
     line(&format!("the lab {name} is down"))
 }
 
 /// Passes on the command's exit code.
-pub(super) fn exec(args: &LabExecArgs) -> Result<ExitCode, Failure> {
+pub(crate) fn exec(args: &LabExecArgs) -> Result<ExitCode, Failure> {
     let context = failed("run a command in the lab");
     let lab = Lab::open(&args.lab.name).map_err(&context)?;
     let Some((binary, arguments)) = args.command.split_first() else {

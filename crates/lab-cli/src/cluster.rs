@@ -7,24 +7,24 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::thread;
 
+use khactl::failure::Failure;
+use khactl::output::{Output, line};
+use khactl::shared::cached_bundle;
 use khactl_errors::{chain, codes};
 use khactl_lab::{ADDONS, Lab, LabOptions, NodeBinaries, VIP};
 use khactl_model::releases::LAB_KUBERNETES;
 use khactl_model::status::ClusterStatus;
 use serde::Deserialize;
 
-use super::invocation::invocation;
-use super::{failed, log, nodes};
-use crate::commands::{bundle, new_spec};
-use crate::failure::Failure;
-use crate::output::{Output, line};
+use crate::invocation::invocation;
+use crate::{failed, log, nodes};
 
 /// Where the client machine has its kubeconfig.
-pub(super) const KUBECONFIG: &str = "/etc/khactl/kubeconfig";
+pub(crate) const KUBECONFIG: &str = "/etc/khactl/kubeconfig";
 /// Where the first host has the spec.
 const SPEC: &str = "/etc/khactl/cluster.yaml";
 /// The API's port on the VIP.
-pub(super) const PORT: u16 = 6443;
+pub(crate) const PORT: u16 = 6443;
 /// The bundle store in the cache, shared with `make kube`.
 const STORE: &str = "kube/bundles";
 
@@ -35,11 +35,11 @@ struct Manifest {
 }
 
 /// Adds the binaries and the default bundle to the options, and boots the hosts; their agents are idle.
-pub(super) fn boot(name: &str, options: LabOptions, output: Output) -> Result<Lab, Failure> {
+pub(crate) fn boot(name: &str, options: LabOptions, output: Output) -> Result<Lab, Failure> {
     let (hosts, workers, nodes) = (options.hosts, options.workers, options.nodes);
     let bundle = match options.bundle {
         Some(bundle) => bundle,
-        None => default_bundle(output)?,
+        None => cached_bundle(&cache()?.join(STORE), LAB_KUBERNETES, output)?,
     };
     let version = manifest(&bundle)?.kubernetes;
     let binaries_dir = binaries_dir(nodes > 0)?;
@@ -75,18 +75,9 @@ pub(super) fn boot(name: &str, options: LabOptions, output: Output) -> Result<La
     Lab::up(name, options).map_err(failed("bring the lab up"))
 }
 
-/// The cached bundle of the lab's Kubernetes release; downloads it if there is none.
-fn default_bundle(output: Output) -> Result<PathBuf, Failure> {
-    let chosen = new_spec::stored_or_new(&cache()?.join(STORE), LAB_KUBERNETES, None, None)?;
-    if !chosen.present {
-        bundle::download(&chosen, khactl_bundle::host_arch(), None, output)?;
-    }
-    Ok(chosen.path)
-}
-
 /// init on the first host, join on the others at the same moment, the client's kubeconfig, and the nodes or workers.
 /// If the lab runs Pods, a Service of type LoadBalancer can get `service_port` on the VIP.
-pub(super) fn form(lab: &Lab, service_port: Option<u16>) -> Result<(), Failure> {
+pub(crate) fn form(lab: &Lab, service_port: Option<u16>) -> Result<(), Failure> {
     let first = &lab.hosts()[0];
     let write = |path: &Path, text: &str| {
         write_private(path, text).map_err(|error| {
@@ -136,7 +127,7 @@ fn runs_pods(lab: &Lab) -> bool {
 }
 
 /// Suggested next commands, which can be run as printed.
-pub(super) fn how_to_use(lab: &Lab) -> String {
+pub(crate) fn how_to_use(lab: &Lab) -> String {
     let name = match lab.name().as_str() {
         "lab" => String::new(),
         name => format!(" --name {name}"),
@@ -162,7 +153,7 @@ pub(super) fn how_to_use(lab: &Lab) -> String {
 }
 
 /// The cluster status from one host's agent; `None` if it is unavailable.
-pub(super) fn status(lab: &Lab, host: &str) -> Option<ClusterStatus> {
+pub(crate) fn status(lab: &Lab, host: &str) -> Option<ClusterStatus> {
     let answer = lab
         .exec(host, "khactl")
         .ok()?
@@ -210,7 +201,7 @@ fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
 }
 
 /// Runs `khactl` on a host and returns its stdout.
-pub(super) fn ask(lab: &Lab, host: &str, arguments: &[&str]) -> Result<String, Failure> {
+pub(crate) fn ask(lab: &Lab, host: &str, arguments: &[&str]) -> Result<String, Failure> {
     let context = format!("khactl {} on {host}", arguments[0]);
     let answer = lab
         .exec(host, "khactl")
@@ -309,7 +300,7 @@ fn manifest(bundle: &Path) -> Result<Manifest, Failure> {
 }
 
 /// Where `make kube` puts the bundle, and the lab the binaries of its nodes.
-pub(super) fn cache() -> Result<PathBuf, Failure> {
+pub(crate) fn cache() -> Result<PathBuf, Failure> {
     if let Some(cache) = std::env::var_os("KHACTL_CACHE") {
         return Ok(cache.into());
     }
@@ -324,19 +315,19 @@ pub(super) fn cache() -> Result<PathBuf, Failure> {
     Ok(Path::new(&home).join(".cache/khactl"))
 }
 
-/// The directory of `khactl`, which must also contain `khad`, `khavip` and, for nodes, `khanode`.
+/// The directory of this program, which must also contain the programs that the hosts run.
 fn binaries_dir(for_nodes: bool) -> Result<PathBuf, Failure> {
     let unknown = |cause: String| {
         Failure::new(
             codes::LAB_STEP_FAILED,
             "find the agents",
             cause,
-            "put khactl, khad, khavip and khanode in one directory",
+            "put khactl, khactl-lab, khad, khavip and khanode in one directory",
         )
     };
     let binary = std::env::current_exe().map_err(|error| unknown(chain(&error)))?;
     let dir = binary.parent().unwrap_or(Path::new("/")).to_owned();
-    for name in ["khad", "khavip"]
+    for name in ["khactl", "khad", "khavip"]
         .into_iter()
         .chain(for_nodes.then_some("khanode"))
     {
@@ -348,7 +339,7 @@ fn binaries_dir(for_nodes: bool) -> Result<PathBuf, Failure> {
 }
 
 /// Creates the file with mode 0600, so that specs and kubeconfigs are never readable by other users.
-pub(super) fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
+pub(crate) fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
     fs::OpenOptions::new()
         .create(true)
         .write(true)

@@ -1,4 +1,7 @@
-//! `khactl lab`: clusters of hosts in network namespaces on this machine.
+//! `khactl-lab`: clusters of hosts in network namespaces on this machine.
+//!
+//! `khactl lab` replaces itself with this program, and passes its whole command line on. Both read
+//! that with the same parser, so `khactl` has the help, the completions and the reference.
 
 mod cluster;
 mod demo;
@@ -17,15 +20,24 @@ mod write;
 use std::os::unix::fs::MetadataExt;
 use std::process::ExitCode;
 
+use khactl::cli::{Command, LabCommand, LabUpArgs};
+use khactl::failure::{self, Failure};
+use khactl::output::{Output, line};
+use khactl::shared::block_on;
 use khactl_errors::{chain, codes};
 use khactl_lab::{LabError, LabOptions, Routing};
 
-use crate::cli::{LabCommand, LabUpArgs};
-use crate::commands::block_on;
-use crate::failure::Failure;
-use crate::output::{Output, line};
+fn main() -> ExitCode {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    khactl::run_with(&arguments, |cli| match &cli.command {
+        Command::Lab(command) => run(command, Output { format: cli.output }),
+        _ => Err(failure::usage(
+            "khactl-lab runs only the commands of `khactl lab`; use khactl instead",
+        )),
+    })
+}
 
-pub(super) fn run(command: &LabCommand, output: Output) -> Result<ExitCode, Failure> {
+fn run(command: &LabCommand, output: Output) -> Result<ExitCode, Failure> {
     match command {
         LabCommand::Probe(args) => return block_on(probe::run(args)).map(|()| ExitCode::SUCCESS),
         LabCommand::Write(args) => return block_on(write::run(args)).map(|()| ExitCode::SUCCESS),

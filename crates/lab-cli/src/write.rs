@@ -3,24 +3,24 @@
 use std::time::Duration;
 
 use hyper::Method;
+use khactl::cli::LabWriteArgs;
+use khactl::failure::Failure;
+use khactl::output::line;
+use khactl::shared::outage::api::Api;
+use khactl::shared::outage::{WAITING_TIMEOUT, kubeconfig};
 use khactl_lab::measure::{Sample, now_us};
 use tokio::time::MissedTickBehavior;
 
-use super::probe::json;
-use super::until_closed::until_closed;
-use crate::cli::LabWriteArgs;
-use crate::commands::outage::api::Api;
-use crate::commands::outage::{WAITING_TIMEOUT, kubeconfig};
-use crate::failure::Failure;
-use crate::output::line;
+use crate::probe::json;
+use crate::until_closed::until_closed;
 
-pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub(crate) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// The label on the ConfigMaps of all writers.
-pub(super) const LABEL: &str = "khactl-lab-write";
+pub(crate) const LABEL: &str = "khactl-lab-write";
 /// Short, so that a call that hangs on a dead host does not look like an outage of its length.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(args: &LabWriteArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &LabWriteArgs) -> Result<(), Failure> {
     let timeout = if args.wait { WAITING_TIMEOUT } else { TIMEOUT };
     let mut api = Api::new(kubeconfig::read(&args.kubeconfig)?, timeout);
     let mut tick = tokio::time::interval(Duration::from_millis(args.every_ms.max(1)));

@@ -1,14 +1,14 @@
 //! kubectl on the lab's client, through the VIP.
 
+use khactl::failure::Failure;
 use khactl_errors::{chain, codes};
 use khactl_lab::Lab;
 
-use super::cluster::KUBECONFIG;
-use super::failed;
-use crate::failure::Failure;
+use crate::cluster::KUBECONFIG;
+use crate::failed;
 
 /// Runs kubectl once and returns its output.
-pub(super) fn kubectl(lab: &Lab, arguments: &[&str]) -> Result<String, Failure> {
+pub(crate) fn kubectl(lab: &Lab, arguments: &[&str]) -> Result<String, Failure> {
     let context = format!("kubectl {}", arguments.join(" "));
     let answer = lab
         .client()
@@ -40,7 +40,7 @@ pub(super) fn kubectl(lab: &Lab, arguments: &[&str]) -> Result<String, Failure> 
 }
 
 /// Waits until all Pods of a Deployment or DaemonSet are available.
-pub(super) fn await_rollout(lab: &Lab, namespace: &str, object: &str) -> Result<(), Failure> {
+pub(crate) fn await_rollout(lab: &Lab, namespace: &str, object: &str) -> Result<(), Failure> {
     let target = ["--namespace", namespace, object, "--timeout=3m"];
     kubectl(lab, &[&["wait", "--for=create"], &target[..]].concat())?;
     kubectl(lab, &[&["rollout", "status"], &target[..]].concat()).map(drop)

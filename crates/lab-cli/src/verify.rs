@@ -5,16 +5,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
+use khactl::cli::LabVerifyArgs;
+use khactl::failure::{Exit, Failure};
+use khactl::output::Output;
+use khactl::shared::outage::api::Api;
+use khactl::shared::outage::kubeconfig;
 use khactl_errors::{chain, codes};
 use khactl_lab::measure::{Sample, SampleKind, now_us};
 use serde::{Deserialize, Serialize};
 
-use super::write::{CONFIG_MAPS, LABEL};
-use crate::cli::LabVerifyArgs;
-use crate::commands::outage::api::Api;
-use crate::commands::outage::kubeconfig;
-use crate::failure::{Exit, Failure};
-use crate::output::Output;
+use crate::write::{CONFIG_MAPS, LABEL};
 
 /// Enough to list the ConfigMaps of a long test on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,7 +44,7 @@ struct Metadata {
     name: String,
 }
 
-pub(super) async fn run(args: &LabVerifyArgs, output: Output) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(args: &LabVerifyArgs, output: Output) -> Result<ExitCode, Failure> {
     let acknowledged = acknowledged(args)?;
     let mut api = Api::new(kubeconfig::read(&args.kubeconfig)?, TIMEOUT);
     let there = list(&mut api).await?;

@@ -3,17 +3,17 @@
 use std::fmt;
 use std::time::Duration;
 
+use khactl::failure::Failure;
 use khactl_lab::measure::{Measurement, SampleKind, Tally, now_us, tally};
 use khactl_lab::{BUSYBOX_IMAGE, Lab, VIP};
 use serde::Serialize;
 
-use super::kubectl::{await_rollout, kubectl};
-use super::wait::{print_progress, wait};
-use super::{failed, log};
-use crate::failure::Failure;
+use crate::kubectl::{await_rollout, kubectl};
+use crate::wait::{print_progress, wait};
+use crate::{failed, log};
 
 const DEPLOYMENT: &str = "deployment/web";
-pub(super) const WEB_PORT: u16 = 80;
+pub(crate) const WEB_PORT: u16 = 80;
 const NODE_PORT: u16 = 30080;
 const REPLICAS_BEFORE: u32 = 2;
 const REPLICAS_AFTER: u32 = 4;
@@ -22,7 +22,7 @@ const SERVING_WITHIN: Duration = Duration::from_mins(1);
 const REQUESTS_AFTER: usize = 50;
 
 /// The Deployment, and a client that keeps connecting to its Service's node port.
-pub(super) struct Workload<'a> {
+pub(crate) struct Workload<'a> {
     lab: &'a Lab,
     probe: Measurement,
     serving_since_us: u64,
@@ -30,7 +30,7 @@ pub(super) struct Workload<'a> {
 
 /// The result, with the connections to the node port since before the first power cut.
 #[derive(Debug, Serialize)]
-pub(super) struct Scaling {
+pub(crate) struct Scaling {
     host_down: String,
     replicas_before: u32,
     replicas_after: u32,
@@ -40,7 +40,7 @@ pub(super) struct Scaling {
 
 impl<'a> Workload<'a> {
     /// Returns when the Service answers the client; `None` in a lab without nodes or workers.
-    pub(super) fn deploy(lab: &'a Lab) -> Result<Option<Self>, Failure> {
+    pub(crate) fn deploy(lab: &'a Lab) -> Result<Option<Self>, Failure> {
         let Some(worker) = lab.nodes().iter().chain(lab.workers()).next() else {
             return Ok(None);
         };
@@ -86,7 +86,7 @@ impl<'a> Workload<'a> {
     }
 
     /// Adds replicas and waits until they are ready.
-    pub(super) fn scale(self, host_down: &str) -> Result<Scaling, Failure> {
+    pub(crate) fn scale(self, host_down: &str) -> Result<Scaling, Failure> {
         print_progress(&format!(
             "scaling web to {REPLICAS_AFTER} replicas while {host_down} is down"
         ))?;
@@ -114,7 +114,7 @@ impl<'a> Workload<'a> {
 }
 
 /// Starts a client that keeps requesting the page at the VIP, and returns when it is served.
-pub(super) fn browse(lab: &Lab) -> Result<Measurement, Failure> {
+pub(crate) fn browse(lab: &Lab) -> Result<Measurement, Failure> {
     let context = failed("request the page at the VIP");
     let target = format!("{VIP}:{WEB_PORT}");
     let mut probe = lab.client().exec("khactl").map_err(&context)?;
@@ -135,20 +135,20 @@ pub(super) fn browse(lab: &Lab) -> Result<Measurement, Failure> {
 }
 
 /// The node of one of the Pods.
-pub(super) fn busy_node(lab: &Lab) -> Result<String, Failure> {
+pub(crate) fn busy_node(lab: &Lab) -> Result<String, Failure> {
     let first = "-o=jsonpath={.items[0].spec.nodeName}";
     kubectl(lab, &["get", "pods", "--selector=app=web", first])
 }
 
 /// Waits until a lost node's Pods have left the Service.
-pub(super) fn await_withdrawal(lab: &Lab, node: &str) -> Result<(), Failure> {
+pub(crate) fn await_withdrawal(lab: &Lab, node: &str) -> Result<(), Failure> {
     let on_node = format!("--field-selector=spec.nodeName={node}");
     let unready = ["--for=condition=Ready=false", "--timeout=2m"];
     let pods = ["wait", "pods", "--selector=app=web", &on_node];
     kubectl(lab, &[&pods[..], &unready[..]].concat()).map(drop)
 }
 
-pub(super) fn await_requests(client: &Measurement) -> Result<(), Failure> {
+pub(crate) fn await_requests(client: &Measurement) -> Result<(), Failure> {
     let from_us = now_us();
     wait("web answers at the VIP", SERVING_WITHIN, || {
         (client.successes_since(SampleKind::Connect, from_us) >= REQUESTS_AFTER).then_some(())

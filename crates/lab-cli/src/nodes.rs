@@ -3,15 +3,15 @@
 use std::process::Stdio;
 use std::thread;
 
+use khactl::failure::Failure;
+use khactl::output::line;
 use khactl_errors::{chain, codes};
 use khactl_lab::{CONTROL_PLANE_ROLE, Lab, LabHost, Role};
 use serde::Deserialize;
 
-use super::cluster::ask;
-use super::kubectl::{await_rollout, kubectl};
-use super::{failed, log};
-use crate::failure::Failure;
-use crate::output::line;
+use crate::cluster::ask;
+use crate::kubectl::{await_rollout, kubectl};
+use crate::{failed, log};
 
 /// The output of `khactl token create --role worker -o json`.
 #[derive(Deserialize)]
@@ -20,7 +20,7 @@ struct WorkerToken {
 }
 
 /// Returns when every node is Ready and kube-proxy and CoreDNS are available.
-pub(super) fn join_all(lab: &Lab) -> Result<(), Failure> {
+pub(crate) fn join_all(lab: &Lab) -> Result<(), Failure> {
     let kubeadm = lab
         .nodes()
         .is_empty()

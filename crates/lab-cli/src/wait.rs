@@ -3,20 +3,19 @@
 use std::thread;
 use std::time::Duration;
 
+use khactl::failure::{self, Failure};
 use khactl_errors::codes;
 use khactl_lab::measure::{micros, now_us};
-
-use crate::failure::{self, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Prints to stderr, because stdout is reserved for results.
-pub(super) fn print_progress(text: &str) -> Result<(), Failure> {
+pub(crate) fn print_progress(text: &str) -> Result<(), Failure> {
     use std::io::Write as _;
     writeln!(std::io::stderr(), "{text}").map_err(|error| failure::unwritten(&error))
 }
 
-pub(super) fn wait<T>(
+pub(crate) fn wait<T>(
     what: &str,
     within: Duration,
     mut poll: impl FnMut() -> Option<T>,

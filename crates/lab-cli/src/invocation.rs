@@ -1,4 +1,4 @@
-//! Determines how to invoke this binary, so that a suggested command can be run as printed. Nothing is installed or linked.
+//! Determines how to invoke `khactl`, so that a suggested command can be run as printed.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -7,11 +7,11 @@ use std::path::Path;
 
 const NAME: &str = "khactl";
 
-/// `khactl` if `PATH` resolves that name to this binary, or else this binary's path.
-pub(super) fn invocation() -> String {
+/// `khactl` if `PATH` resolves that name to the one beside this program, or else the path of that.
+pub(crate) fn invocation() -> String {
     let path = std::env::var_os("PATH").unwrap_or_default();
     match std::env::current_exe() {
-        Ok(this) => invocation_for(&this, &path),
+        Ok(this) => invocation_for(&this.with_file_name(NAME), &path),
         Err(_) => NAME.to_owned(),
     }
 }
