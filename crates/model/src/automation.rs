@@ -11,6 +11,7 @@ mod permit;
 mod table;
 
 use crate::spec::{ClusterSpec, ImpairedHosts, LostNodes};
+use crate::state::BASE_LEVEL;
 
 pub use gate::{ActionGate, Gatekeeper, HeldBack, Refusal};
 pub use overview::{ActionState, HostState, Overview};
@@ -18,7 +19,8 @@ pub use pause::{PAUSE_MAX_MS, Pause};
 pub use permit::{AgentsMove, EtcdMove, Kill, Kind, Mandate, Permit, Proposal, VipMove};
 pub use table::{Action, kind};
 
-/// The feature level from which khactl acts on impaired hosts and lost nodes.
+/// The feature level from which khactl acts on lost nodes. A pause does not stop those actions,
+/// so this keeps them from beginning in an older cluster before its level is raised.
 pub const FAILOVER_LEVEL: u32 = 3;
 
 /// What an action costs, and so what evidence it needs.
@@ -77,13 +79,11 @@ impl Switch {
         let failover = &spec.failover;
         match self {
             Self::None => true,
-            Self::ImpairedHosts => {
-                level >= FAILOVER_LEVEL && failover.impaired_hosts == ImpairedHosts::Avoid
-            }
+            Self::ImpairedHosts => failover.impaired_hosts == ImpairedHosts::Avoid,
             Self::LostNodes => {
                 level >= FAILOVER_LEVEL && failover.lost_nodes == LostNodes::Withdraw
             }
-            Self::Repair => level > 0 && spec.repair.automatic,
+            Self::Repair => spec.repair.automatic,
             Self::Fencing => {
                 let nodes = spec.nodes.as_ref();
                 Self::LostNodes.is_on(spec, level) && nodes.is_some_and(|it| it.fencing.is_some())
@@ -129,10 +129,11 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// A cluster below [`BASE_LEVEL`] counts as paused.
     pub fn new(spec: &ClusterSpec, level: u32, is_paused: bool) -> Self {
         let switches = Switch::ALL.into_iter();
         Self {
-            is_paused,
+            is_paused: is_paused || level < BASE_LEVEL,
             off: switches.filter(|one| !one.is_on(spec, level)).collect(),
         }
     }

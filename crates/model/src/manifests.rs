@@ -119,7 +119,7 @@ pub struct ManifestSet {
     pub retired: Vec<ObjectRef>,
     /// Retired Namespaces, CustomResourceDefinitions and volumes are deleted too.
     pub prune_protected: bool,
-    /// The set is neither applied nor pruned. It requires feature level 2.
+    /// The set is neither applied nor pruned.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
 }

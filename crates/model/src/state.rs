@@ -46,7 +46,7 @@ pub use backup::{
     READ_KEYS, STOP,
 };
 pub use batch::BATCH_LEVEL;
-pub use features::{SAFE_DEFAULTS_LEVEL, SUPPORTED_LEVEL};
+pub use features::{BASE_LEVEL, SAFE_DEFAULTS_LEVEL, SUPPORTED_LEVEL};
 pub use host::{EtcdMember, EtcdStage, Host, Removal, Role};
 pub use journal::{DRAIN, RESTART};
 pub use keys::{DISCARD, DROP, IDENTITY_KEY, Key, Keys, RENEW, SWITCH, TRUST};

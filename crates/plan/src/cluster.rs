@@ -5,6 +5,7 @@ pub(crate) mod alarms;
 pub(crate) mod comparison;
 pub(crate) mod cx;
 pub(crate) mod etcd_members;
+pub(crate) mod feature_level;
 pub(crate) mod membership;
 pub mod periodic_comparison;
 pub(crate) mod step;

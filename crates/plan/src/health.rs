@@ -52,7 +52,7 @@ pub type Observations = BTreeMap<u64, (Arc<Observation>, u64)>;
 pub struct Health {
     /// Roles and traffic move. Otherwise khactl only reports.
     pub acts: bool,
-    /// The operator has paused the automation. The assessment continues, and the gate refuses its actions.
+    /// The automation is paused. The assessment continues, and the gate refuses its actions.
     pub is_paused: bool,
     /// The hosts whose API server is slow because of its clients. That is no fault of the host.
     pub overloaded: BTreeMap<u64, Mark<Overload>>,

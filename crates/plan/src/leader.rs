@@ -8,7 +8,7 @@ use khactl_model::status::Problem;
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::membership::{etcd, external, lease, raft};
 use crate::cluster::step::{Intent, Step};
-use crate::cluster::{agreement, alarms, witness};
+use crate::cluster::{agreement, alarms, feature_level, witness};
 use crate::host::component::{Plan, Status};
 use crate::operation;
 
@@ -20,6 +20,8 @@ pub fn plan_cluster(cx: &ClusterCx<'_>, mut ask: impl FnMut(&Intent) -> Option<P
     let mut stages = vec![operation::restore(cx), operation::repair(cx)];
     // A restore pre-empts everything but a repair until it has committed.
     if !operation::conflicts::is_restoring(cx.state) {
+        // A restore also holds back the raise, because the level decides which steps it takes.
+        stages.push(feature_level::raise(cx));
         stages.extend(operation::removals(cx));
         stages.extend(operation::arrivals(cx));
         stages.extend([raft::step(cx), lease::step(cx)]);

@@ -444,7 +444,7 @@ fn unless_stalled(cx: &ClusterCx<'_>, run: &Run<'_>, step: Step) -> Step {
     }
 }
 
-/// An entry of level 0, so that an older agent reads the journal of the operations that it knows.
+/// An entry that every feature level accepts, so that a removal or a recovery needs no raise.
 fn record(operation: u64, step: &str, state: StepState, text: String) -> Command {
     Command::RecordStep {
         operation,

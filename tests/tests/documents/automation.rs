@@ -27,7 +27,7 @@ This page lists everything that khactl does without a command, and is generated 
 - Each member keeps the newest `pause` or `resume` in `/var/lib/khactl/state/pause.json`, and writes it to the cluster state when there is a quorum.
 - A command replaces every command that the members it reaches know, whatever their clocks show. Between commands on two sides of a partition, the clocks decide.
 - Each member ends the pause by its own clock. A pause from a host whose clock is ahead lasts only the requested time, counted from its arrival.
-- At feature level 0, the cluster state cannot store a pause. Repeat the command for a member that was unreachable.
+- A cluster below feature level 6 counts as paused until khad has raised its level (KHA3143).
 
 ## Actions
 

@@ -5,7 +5,6 @@ use khactl_model::command::{Command, KeyCommand, OperationKind};
 use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Key, SealedSecret};
 use khactl_pki::{Ca, CaRequest, CertFacts, Chain};
-use khactl_plan::spec::features::Requirement;
 use khactl_proto::v1;
 
 use super::follow::{Follower, propose_and_follow};
@@ -13,12 +12,11 @@ use super::progress::Progress;
 use super::{ProgressSender, expired_ca, rotate};
 use crate::backup::blocking;
 use crate::error::AgentError;
-use crate::pki::company::{self, LEVEL, PENDING, Pending};
+use crate::pki::company::{self, PENDING, Pending};
 use crate::pki::issue;
 use crate::preflight;
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
-use crate::state::features;
 use crate::state::member::Member;
 use crate::time::now_s;
 
@@ -31,12 +29,7 @@ async fn require_support(cluster: &Cluster, context: &str) -> Result<(), AgentEr
     if !cluster.state().runs_etcd() {
         return Err(external_mode(context));
     }
-    features::require(
-        cluster,
-        context,
-        Some(Requirement::new(LEVEL, "a company CA")),
-    )
-    .await
+    Ok(())
 }
 
 fn external_mode(context: &str) -> AgentError {

@@ -3,7 +3,7 @@
 use futures::StreamExt;
 use khactl_errors::{codes, counted};
 use khactl_kube::fencing::{Pod, Pods};
-use khactl_model::state::{FENCING_LEVEL, POWER_LEVEL, PowerCommand};
+use khactl_model::state::{FENCING_LEVEL, PowerCommand};
 use khactl_plan::nodes::fencing::{Leases, STARTING, Verdict};
 use khactl_plan::nodes::has_kubelet;
 use khactl_plan::operation::conflicts::{Wanted, conflicts};
@@ -179,14 +179,11 @@ async fn await_deleted(
 /// Keeps the fenced node off, and waits briefly for its Pods. A removal must not depend on the Kubernetes API, and Kubernetes deletes
 /// the remaining Pods a minute after their Node.
 async fn keep_off(member: &Member, actor: &str, name: &str, progress: &Progress<'_>) {
-    let level = member.cluster.state().feature_level;
-    if level >= POWER_LEVEL {
-        let command = PowerCommand::KeepOff {
-            name: name.to_owned(),
-        };
-        // Without a quorum nothing is powered on, and the removal's next entry reports the failure.
-        let _failed = Box::pin(member.cluster.propose(actor, command.into())).await;
-    }
+    let command = PowerCommand::KeepOff {
+        name: name.to_owned(),
+    };
+    // Without a quorum nothing is powered on, and the removal's next entry reports the failure.
+    let _failed = Box::pin(member.cluster.propose(actor, command.into())).await;
     let deleted = Box::pin(await_deleted(member, name, progress));
     let _late = tokio::time::timeout(PROBE_TIMEOUT, deleted).await;
 }

@@ -4,10 +4,8 @@ use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind, StepState};
 use khactl_model::state::{ABORTED, ClusterState, Operation, OperationState};
 use khactl_model::status::ClusterStatus;
-use khactl_model::status::states;
 use khactl_plan::operation::{API_AT_VIP, Journal, StepDef, journaled_steps};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::progress::{Progress, StepDeadline};
@@ -27,8 +25,6 @@ pub(super) struct Follower<'a> {
     id: u64,
     /// The record when a command that was run again found it.
     earlier: Option<Operation>,
-    /// The operation has achieved its purpose under a leader that does not journal it.
-    unjournaled: AtomicBool,
 }
 
 impl<'a> Follower<'a> {
@@ -52,7 +48,6 @@ impl<'a> Follower<'a> {
             progress,
             id,
             earlier,
-            unjournaled: AtomicBool::new(false),
         }
     }
 
@@ -184,9 +179,6 @@ impl<'a> Follower<'a> {
         step: &str,
         condition: impl Fn(&Operation) -> bool,
     ) -> Result<Option<Operation>, AgentError> {
-        if self.unjournaled.load(Ordering::Relaxed) {
-            return Ok(None);
-        }
         let mut applied = self.member.cluster.raft.applied();
         let mut deadline = StepDeadline::new(step);
         let mut shown = String::new();
@@ -224,10 +216,6 @@ impl<'a> Follower<'a> {
                 deadline.advance(self.progress, text).await;
             } else if deadline.is_due() {
                 let status = cluster_status::of_cluster(self.member).await;
-                if has_joined_under_older_leader(&status, &record) {
-                    self.unjournaled.store(true, Ordering::Relaxed);
-                    return Ok(None);
-                }
                 deadline
                     .report(self.progress, &self.waiting_reason(&status))
                     .await?;
@@ -282,15 +270,6 @@ impl<'a> Follower<'a> {
             Clone::clone,
         )
     }
-}
-
-/// A leader of level 0 makes a joiner a member, but does not journal it. The next newer leader does.
-fn has_joined_under_older_leader(status: &ClusterStatus, record: &Operation) -> bool {
-    let host = |name: &String| status.hosts.iter().find(|host| host.name == *name);
-    let leader = status.leader.as_ref().and_then(host);
-    record.kind == OperationKind::Join
-        && leader.is_some_and(|leader| leader.feature_level == Some(0))
-        && host(&record.host_name).is_some_and(|joiner| joiner.state == states::READY)
 }
 
 fn aborted(record: &Operation) -> AgentError {

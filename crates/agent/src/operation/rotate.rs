@@ -134,12 +134,9 @@ pub(crate) async fn run(
     report_outcome(&member.cluster, outcome, &stages.concat(), &progress).await
 }
 
-/// Refuses to replace a company CA with a self-signed one, unless the feature level allows no other.
+/// Refuses to replace a company CA with a self-signed one.
 fn keep_company_ca(state: &ClusterState, mut keys: Vec<Key>) -> Result<(), AgentError> {
-    if !keys.contains(&Key::Kubernetes)
-        || !state.has_intermediate_ca()
-        || state.feature_level < company::LEVEL
-    {
+    if !keys.contains(&Key::Kubernetes) || !state.has_intermediate_ca() {
         return Ok(());
     }
     keys.retain(|key| *key != Key::Kubernetes);

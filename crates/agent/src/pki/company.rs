@@ -13,8 +13,6 @@ use crate::time::now_s;
 
 /// The secret with the key of `khactl certs csr`. Like every secret, it is in backups, and is sealed again with a new sealing key.
 pub(crate) const PENDING: &str = "csr/kubernetes";
-/// The feature level of a company CA. Older agents would accept every client of the company's root.
-pub(crate) const LEVEL: u32 = 2;
 /// A host that adds no name to those of the spec.
 const NO_HOST: (&str, IpAddr) = ("localhost", IpAddr::V4(Ipv4Addr::LOCALHOST));
 

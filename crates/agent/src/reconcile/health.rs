@@ -93,7 +93,7 @@ async fn assess(agent: &Agent, member: &Member) {
         own.blocked_vip = assessor.has_found_vip_blocked(own.host_id, now_ms);
         let (own_id, is_stalled) = (own.host_id, own.is_stalled());
         let health = Arc::new(Health {
-            is_paused: member.paused_until_ms().is_some(),
+            is_paused: member.is_paused(),
             ..assessor.assess(&state, &spec, member.health.observe(own), now_ms)
         });
         if let Some(majority_ms) = health.majority_ms(&state) {

@@ -205,7 +205,7 @@ impl HostLoop {
             .observer
             .observe(&self.agent, &self.prober, &inputs)
             .await;
-        facts.is_paused = self.member.paused_until_ms().is_some();
+        facts.is_paused = self.member.is_paused();
         facts.has_wrong_clock = self.member.health.current().has_wrong_clock(host.id);
         let processes = &self.agent.processes;
         for (name, process) in &facts.processes {

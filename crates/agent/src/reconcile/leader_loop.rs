@@ -82,7 +82,7 @@ impl LeaderLoop {
         let status = self.member.cluster.raft.status().borrow().clone();
         let now_ms = time::boot_ms();
         drop(self.member.cluster.reports_of_this_term(now_ms));
-        if self.member.paused_until_ms().is_some() {
+        if self.member.is_paused() {
             self.paused_at_ms = Some(now_ms);
         }
         if !status.is_leader {

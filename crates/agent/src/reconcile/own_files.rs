@@ -59,8 +59,7 @@ async fn check_and_repair(agent: &Agent, cluster: &Cluster) -> Result<(), AgentE
         let private = files::ensure_dir(raft, Attributes::owned(0o700, own_user())).await;
         private.map_err(|error| host_error("protect the Raft store", &error))?;
     }
-    // An agent of level 0 would leave the copy behind when it resets the host.
-    if state.feature_level == 0 || cluster.host().is_none() {
+    if cluster.host().is_none() {
         return Ok(());
     }
     let others = state.hosts_except(cluster.record.host_id);

@@ -85,8 +85,7 @@ async fn replicate(member: &Member) {
     );
     let actor = format!("host:{}", member.cluster.record.host_name);
     loop {
-        // The log of feature level 0 takes no notes.
-        while member.cluster.state().feature_level > 0 && !member.is_pause_replicated() {
+        while !member.is_pause_replicated() {
             // The host that took the command goes first.
             time::pause(RETRY_AFTER).await;
             let error = propose(member, &actor).await;

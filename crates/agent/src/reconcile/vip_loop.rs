@@ -239,7 +239,7 @@ impl VipLoop {
         let khavip_outdated = running
             .zip(fact.as_ref())
             .is_some_and(|(process, fact)| is_outdated(process.pid, &fact.version));
-        let is_paused = self.member.paused_until_ms().is_some();
+        let is_paused = self.member.is_paused();
         self.paused_at_ms = is_paused.then(time::boot_ms).or(self.paused_at_ms);
         let backends = Lists::clone(&self.member.health.backends.borrow());
         let facts = Facts {

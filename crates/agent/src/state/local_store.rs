@@ -7,7 +7,7 @@
 //! pki/khad/ca.crt         khactl-ca
 //! pki/khad/tls.crt .key   this host's certificate and key
 //! pki/khad/sealing.key    32 bytes for each sealing key that the cluster has had
-//! identity/copy           from feature level 1 on: a second copy of all these but departed.json
+//! identity/copy           a second copy of all these but departed.json
 //! ```
 
 use khactl_errors::{chain, codes};

@@ -90,7 +90,12 @@ impl Member {
         }
     }
 
-    /// When the pause of the automation ends, in milliseconds since the Unix epoch; `None` unless it is paused now.
+    /// Whether the automation is paused, by an operator or until the feature level is raised.
+    pub fn is_paused(&self) -> bool {
+        self.paused_until_ms().is_some() || self.cluster.state().is_below_base_level()
+    }
+
+    /// When an operator's pause ends, in milliseconds since the Unix epoch, if one is in effect.
     pub fn paused_until_ms(&self) -> Option<i64> {
         self.automation.pause.borrow().until_ms(time::wall_ms())
     }
@@ -125,7 +130,7 @@ impl Member {
     }
 
     pub fn policy(&self) -> Policy {
-        let is_paused = self.paused_until_ms().is_some();
+        let is_paused = self.is_paused();
         let state = self.cluster.state();
         match state.readable_spec() {
             Some(spec) => Policy::new(&spec, state.feature_level, is_paused),

@@ -182,7 +182,7 @@ fn agent(out: &mut Samples, member: &Member, state: &ClusterState) {
 }
 
 fn automation(out: &mut Samples, member: &Member) {
-    out.set(m::AUTOMATION_PAUSED, member.paused_until_ms().is_some());
+    out.set(m::AUTOMATION_PAUSED, member.is_paused());
     let counts = member.monitoring.actions.borrow();
     // Each series starts at 0, or `increase` would miss the first action.
     for action in Action::ALL

@@ -195,10 +195,7 @@ pub(super) fn complete(status: &mut ClusterStatus, member: &Member, spec: &Clust
         .extend(health::node_restriction_dropped(spec));
     let stays_off = khactl_plan::nodes::fencing::advisory(spec);
     status.advisories.extend(stays_off);
-    // Below level 1 the field cannot be set, which another advisory covers.
-    status
-        .advisories
-        .extend(health::no_addons(spec).filter(|_| state.feature_level > 0));
+    status.advisories.extend(health::no_addons(spec));
 }
 
 fn failed(name: &str, objects: &[ObjectStatus]) -> Option<Problem> {

@@ -23,7 +23,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// Waits until the spec lists ports for Services. Every agent then supports feature level 3, and can tell the two lists apart.
+/// Waits until the spec lists ports for Services.
 async fn share_those_of_services(cluster: &Cluster) {
     let mut current = CurrentSpec::default();
     let mut is_enabled = || {

@@ -71,6 +71,7 @@ impl World {
             changes: 0,
             aborted: 0,
         };
+        world.state.feature_level = khactl_model::state::SUPPORTED_LEVEL;
         world.propose(Command::CreateCluster(CreateCluster {
             id: "00".into(),
             name: "prod".into(),

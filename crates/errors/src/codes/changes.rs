@@ -88,7 +88,8 @@ sections! {
             "See [the defaults](operating/defaults.md), and after a rollback `khactl status`.";
         FEATURE_LEVEL_TOO_LOW = "KHA2340",
             "A feature requires a higher [feature level](operating/upgrade-notes.md#feature-levels) than the cluster has.",
-            "Upgrade the named hosts, then run `khactl upgrade features`.";
+            "Upgrade and start khad on the named hosts. For a level above 6, then run \
+             `khactl upgrade features`.";
         FEATURE_LEVEL_UNSUPPORTED = "KHA2341",
             "The feature level cannot be raised, because a host runs an older khad or does not report.",
             "Upgrade and start khad on the named hosts, or remove those that are permanently lost.";

@@ -62,6 +62,6 @@ sections! {
     "See [Powering a node on again](recovering/node-fencing.md#powering-a-node-on-again)." {
         NODE_FENCE_NO_POWER_ON = "KHA4770",
             "Advisory: the spec has no `spec.nodes.fencing.powerOnCommand`, so a node that is fenced automatically stays off.",
-            "Add it with `khactl config edit`. It needs feature level 4.";
+            "Add it with `khactl config edit`.";
     }
 }

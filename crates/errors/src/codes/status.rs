@@ -105,9 +105,10 @@ sections! {
              stored data.",
             "Fix the cause on the named host and the update resumes, or apply a corrected spec that can still read the stored data.";
         LOOPBACK_EXPIRES = "KHA3134",
-            "An API server has run for more than 300 days, and khad does not restart it: the cluster is at feature level 0, or the \
-             restart was aborted or has been held up for ten days. Its loopback certificate can expire after one year.",
-            "Run `khactl upgrade features`, or `khactl restart kube-apiserver`.";
+            "An API server has run for more than 300 days, and khad does not restart it: the \
+             restart was aborted or has been held up for ten days. Its loopback certificate can \
+             expire after one year.",
+            "Run `khactl restart kube-apiserver`.";
         SPEC_UNREADABLE = "KHA3140",
             "An agent cannot read the active spec, and supervises its host with an older revision.",
             "Upgrade khad on that host.";
@@ -119,8 +120,10 @@ sections! {
             "Advisory: the hosts run different versions of khad.",
             "Finish the [upgrade](operating/upgrade-notes.md).";
         LEVEL_AVAILABLE = "KHA3143",
-            "Advisory: a higher feature level is available.",
-            "Upgrade every host, then run `khactl upgrade features`.";
+            "Advisory: a higher feature level is available. Below level 6, the automation is \
+             paused.",
+            "Upgrade and start khad on every host. khad raises the level to 6 by itself; for a \
+             higher one, run `khactl upgrade features`.";
     }
     "KHA32xx: workloads",
     "" {

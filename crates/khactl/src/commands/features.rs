@@ -12,29 +12,13 @@ use crate::refusal::failure;
 const CONTEXT: &str = "raise the cluster's feature level";
 
 /// What khactl starts to do by itself at each level, and how to turn it off.
-const AUTOMATIC_ACTIONS: [(u32, &str); 3] = [
-    (
-        1,
-        "From feature level 1, khactl repairs damaged hosts and defragments etcd. To turn this off, set \
-         `spec.repair.automatic: false` with `khactl config edit` after the level is raised.",
-    ),
-    (
-        3,
-        "From feature level 3, khactl moves the VIP, the leaderships and traffic away from impaired hosts. To only report such \
-         hosts, set `spec.failover.impairedHosts: report` with `khactl config edit` after the level is raised. It also takes \
-         the Pods of a lost node out of their Services, resets connections to them, and keeps new Pods off a node whose pod \
-         network is down. To only report such nodes, set `spec.failover.lostNodes: report`. A node that boots \
-         asks the leader whether it is fenced before it starts its kubelet. A node rebuilds containerd's damaged \
-         state, which restarts its Pods and deletes its images. To only report the damage, set `spec.repair.automatic: false`.",
-    ),
-    (
-        7,
-        "From feature level 7, every control-plane host keeps a backup of up to 4 GiB in its data \
+const AUTOMATIC_ACTIONS: [(u32, &str); 1] = [(
+    7,
+    "From feature level 7, every control-plane host keeps a backup of up to 4 GiB in its data \
          directory. To turn this off, set `spec.backup.builtIn: false` with `khactl config edit` \
          after the level is raised. A deleted local volume stays in a trash on its node for seven \
          days; `khactl trash purge` empties it sooner.",
-    ),
-];
+)];
 
 #[derive(Serialize)]
 struct Outcome {
@@ -126,21 +110,14 @@ mod tests {
     #[test]
     fn only_the_automatic_actions_that_begin_are_announced() {
         for (dry_run, start) in [(true, "every host supports"), (false, "raised")] {
-            let text = text(2, 3, dry_run);
+            let text = text(6, 7, dry_run);
             assert!(text.starts_with(start), "{text}");
-            assert!(
-                text.contains("`spec.failover.impairedHosts: report`"),
-                "{text}"
-            );
-            assert!(text.contains("`spec.failover.lostNodes: report`"), "{text}");
-            assert!(text.contains("`spec.repair.automatic: false`"), "{text}");
-            assert!(!text.contains("defragments"), "{text}");
+            assert!(text.contains("`spec.backup.builtIn: false`"), "{text}");
         }
-        assert_eq!(text(0, 3, true).lines().count(), 3);
-        assert_eq!(text(1, 2, false), "raised the feature level from 1 to 2");
+        assert_eq!(text(7, 8, false), "raised the feature level from 7 to 8");
         assert_eq!(
-            text(3, 3, false),
-            "the cluster is already at feature level 3"
+            text(7, 7, false),
+            "the cluster is already at feature level 7"
         );
     }
 }

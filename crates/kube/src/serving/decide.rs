@@ -59,8 +59,8 @@ impl Reserved {
             domain: spec.network.cluster_domain.clone(),
             // A node chooses its own name, also one that khactl runs, and the whole company trusts what its CA signs.
             allowed: spec.serving_certificates.clone().or_else(|| {
-                // Below level 2, the spec cannot allow anything.
-                (state.feature_level >= 2 && state.has_intermediate_ca())
+                state
+                    .has_intermediate_ca()
                     .then(ServingCertificatesSpec::default)
             }),
         }

@@ -148,19 +148,17 @@ fn a_chain_needs_an_allow_list_and_only_its_issuers_are_distrusted() {
     let [ca, mid, root, old, new] = pems.each_ref().map(String::as_str);
     let spec = spec("v1.34.3", "", "");
     let mut state = state(&spec);
-    for (level, file, trusted, approved) in [
-        (2, vec![ca, mid, root], vec![ca], false),
-        (2, vec![ca, root, old, mid], vec![ca, old], false),
-        (2, vec![ca], vec![ca], false),
-        (1, vec![ca, mid, root], vec![ca], true),
-        (2, vec![new, old, root], vec![new, old, root], true),
+    for (file, trusted, approved) in [
+        (vec![ca, mid, root], vec![ca], false),
+        (vec![ca, root, old, mid], vec![ca, old], false),
+        (vec![ca], vec![ca], false),
+        (vec![new, old, root], vec![new, old, root], true),
     ] {
         let stored = SealedCa {
             name: Key::Kubernetes.name().to_owned(),
             certificate_pem: file.concat(),
             sealed_key: Vec::new(),
         };
-        state.feature_level = level;
         state.authorities.insert(stored.name.clone(), stored);
         assert_eq!(state.trusted_pem(Key::Kubernetes), Some(trusted.concat()));
         let answer = validate(

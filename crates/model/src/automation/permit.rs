@@ -39,8 +39,9 @@ groups! {
     AgentsMove: MoveAgentsLeader, LeaveFullDisk, VacateHost;
     /// Stops a component, and counts that as an unexpected exit.
     Kill: RestartHung, StopStaleController;
-    /// Begins an operation with a log entry.
-    Proposal: RollingRestart, RollBackArguments, Defragment, DiscardHistory, RepairMember, RemoveJoiner;
+    /// Writes a log entry, which usually begins an operation.
+    Proposal: RollingRestart, RollBackArguments, Defragment, DiscardHistory, RepairMember,
+        RemoveJoiner, RaiseFeatureLevel;
 }
 
 /// The right to one attempt. Only [`super::ActionGate::permit`] makes it, and the function that takes the action requires it.

@@ -87,6 +87,9 @@ actions! {
         "Ends khad after a panic, or when it no longer answers the watchdog of systemd. Only the next start is recorded.";
     RollingRestart "rolling-restart" Interrupt Permit Stops None, Limit::Own("one host at a time"), Some(event::AUTOMATION),
         "Restarts components that are 300 days old, or have the arguments of another khad version.";
+    RaiseFeatureLevel "raise-feature-level" Interrupt Permit Continues None, Limit::Every(2), Some(event::AUTOMATION),
+        "Raises the cluster of a release before 0.7.0 to feature level 6, once every member \
+         supports it. Until then, the automation is paused.";
     ReplaceKhavip "replace-khavip" Interrupt Permit Stops None, Limit::Own("once for each installed version"), Some(event::AUTOMATION),
         "Replaces a khavip of another version than khad's, which moves the VIP and closes the connections through that host.";
     RollBackArguments "roll-back-arguments" Interrupt Permit Continues None, Limit::Own("once per change"), Some(event::AUTOMATION),

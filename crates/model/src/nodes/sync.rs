@@ -64,7 +64,7 @@ pub struct Desired {
     /// `None` unless a restore is unsettled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold_kubelet: Option<bool>,
-    /// `spec.repair.automatic`, from feature level 3: khanode may rebuild containerd's state by itself.
+    /// `spec.repair.automatic`: khanode may rebuild containerd's state by itself.
     pub automatic_repair: bool,
     /// When the pause of the automation ends, in milliseconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -8,10 +8,18 @@ use crate::command::Entry;
 /// The highest feature level that this agent supports.
 pub const SUPPORTED_LEVEL: u32 = 7;
 
+/// The feature level of khactl 0.7.0. The leader raises an older cluster to it.
+pub const BASE_LEVEL: u32 = 6;
+
 /// The feature level at which an existing cluster gets the built-in backup and the trash.
 pub const SAFE_DEFAULTS_LEVEL: u32 = 7;
 
 impl ClusterState {
+    /// Whether the cluster is still below [`BASE_LEVEL`]. Its automation is paused meanwhile.
+    pub fn is_below_base_level(&self) -> bool {
+        self.cluster.is_some() && self.feature_level < BASE_LEVEL
+    }
+
     /// `host_ids` are the hosts that the proposer found to support the level: a host admitted since then was not asked.
     pub(super) fn raise_feature_level(
         &mut self,

@@ -92,9 +92,7 @@ pub(crate) fn disarm(cx: &ClusterCx<'_>) -> Step {
     let running = voters.iter().filter(|host| cx.etcd_runs(host)).count();
     let evicted = has_evicted_member(cx);
     let agree = by_hash(cx).is_some_and(|(same, _)| same.len() == members.len() && same.len() > 1);
-    // At level 0, repairs are unavailable, but no operator has turned them off.
-    let is_automatic = cx.state.feature_level == 0 || cx.is_on(Switch::Repair);
-    let unnamed = is_automatic && !members.iter().any(is_named);
+    let unnamed = cx.is_on(Switch::Repair) && !members.iter().any(is_named);
     // During a turn a member may still run with the earlier quota.
     let fits =
         members.iter().all(|(_, health)| has_room(health)) && cx.state.host_in_turn().is_none();

@@ -3,7 +3,6 @@
 mod diagnosis;
 
 use khactl_errors::codes;
-use khactl_model::automation::FAILOVER_LEVEL;
 use khactl_model::health::{HostMeasurements, LinkStatus, NetworkStatus, Timing};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
@@ -225,10 +224,6 @@ impl Report<'_> {
             "the automation is paused, so roles move only by hand until it resumes".to_owned()
         } else if self.health.acts {
             moved()
-        } else if self.state.feature_level < FAILOVER_LEVEL {
-            format!(
-                "below feature level {FAILOVER_LEVEL}, roles move only by hand (docs/recovering/impaired.md)"
-            )
         } else {
             "with spec.failover.impairedHosts: report, roles move only by hand (docs/recovering/impaired.md)"
                 .to_owned()

@@ -7,7 +7,6 @@ use khactl_errors::codes;
 use khactl_model::status::Problem;
 
 use super::alerts::is_of_backup_host;
-use crate::operation::STALLED_MS;
 
 /// The problems that only a comparison of etcd's hashes shows.
 pub const HASH_CODES: [&str; 2] = [codes::ETCD_OUTVOTED, codes::ETCD_NO_MAJORITY];
@@ -46,8 +45,6 @@ pub struct Examined {
     pub pending_backups: Option<Vec<(&'static str, String)>>,
     /// etcd has several voters, and not all of their hashes are known.
     pub pending_hashes: bool,
-    /// A rolling update runs at feature level 0, where only the leader's memory has its progress.
-    pub unrecorded_rollout: bool,
 }
 
 impl Examined {
@@ -89,9 +86,6 @@ impl Examined {
             codes::NODE_FENCE_ACTIVE => self.loops.contains("fences"),
             codes::REMOVED_UNFENCED => self.loops.contains("unfenced"),
             codes::HOST_NOT_REPAIRED => after(DAMAGE_MS),
-            codes::OPERATION_STALLED if self.unrecorded_rollout => {
-                after(STALLED_MS.unsigned_abs() + REPORTS_MS)
-            }
             code if HASH_CODES.contains(&code) => !self.pending_hashes,
             code if is_of_backup_host(code) => match &self.pending_backups {
                 Some(pending) => !pending
@@ -117,7 +111,6 @@ mod tests {
             pending_sets: ["app".to_owned()].into(),
             pending_backups: Some(vec![(codes::TARGET_FAILING, "s3".to_owned())]),
             pending_hashes: true,
-            unrecorded_rollout: true,
         };
         let late = Examined {
             leading_ms: CONFLICT_MS,
@@ -138,7 +131,6 @@ mod tests {
             (codes::PRUNING_FAILED, "s3", true),
             (codes::ETCD_OUTVOTED, "", false),
             (codes::REPLICATION_STUCK, "", false),
-            (codes::OPERATION_STALLED, "rollout", false),
             (codes::CRASH_LOOP, "etcd", true),
         ] {
             let problem = Problem {

@@ -86,7 +86,7 @@ pub(super) fn advisories(cx: &Cx<'_>) -> Vec<Problem> {
             codes::NODE_HOST_DROP_INS_UNUSED,
             "",
             format!("containerd does not use drop-ins, such as {path}"),
-            "at feature level 3, set spec.nodes.containerd.standardPaths to true, or to false to keep ignoring them; either drains each node once",
+            "set spec.nodes.containerd.standardPaths to true, or to false to keep ignoring them; either drains each node once",
         )
     });
     let foreign = found.foreign_cni_file.as_ref().map(|path| {

@@ -53,7 +53,7 @@ fn damage(cx: &Cx<'_>, refusal: Option<Refusal>) -> Option<Problem> {
     let text = if cx.facts.store.rebuild_requested || !(damaged || lost) {
         return None;
     } else if !cx.desired.automatic_repair {
-        "containerd's state is lost or damaged; an automatic rebuild needs feature level 3 and spec.repair.automatic"
+        "containerd's state is lost or damaged; an automatic rebuild needs spec.repair.automatic"
     } else if refusal == Some(Refusal::Limit) {
         "containerd's state is damaged again, although khanode has rebuilt it three times within an hour"
     } else if refusal == Some(Refusal::Paused) {

@@ -131,8 +131,9 @@ impl Common {
             }),
             last_restore: state.nodes.last_restore,
             unsettled_restore: state.unsettled_restore_name(),
+            // Nodes learn only of an operator's pause.
             automatic_repair: Switch::Repair.is_on(spec, state.feature_level)
-                && state.feature_level >= 3,
+                && !state.is_below_base_level(),
             trash: spec.addons.has_local_storage() && state.feature_level >= trash::LEVEL,
             ..Desired::default()
         };

@@ -97,12 +97,12 @@ pub(super) fn when(
     }
 }
 
-/// A step whose result the host reports. Agents of level 0 report none, so the step passes for them.
+/// A step whose result the host reports.
 pub(super) fn reported(cx: &ClusterCx<'_>, run: &Run<'_>, step: &str) -> Step {
     when(cx, run, |host, report| match report.steps.get(step) {
-        None if report.feature_level > 0 => Err(format!("{} has not checked it yet", host.name)),
+        None => Err(format!("{} has not checked it yet", host.name)),
         Some(Some(missing)) => Err(missing.clone()),
-        None | Some(None) => Ok(()),
+        Some(None) => Ok(()),
     })
 }
 

@@ -1,6 +1,6 @@
 //! Where fencing meets the control plane's operations and quorums. The other conditions are in [`crate::nodes::fencing`].
 
-use khactl_model::state::{FENCING_LEVEL, Role};
+use khactl_model::state::Role;
 
 use super::conflicts::{Wanted, blocker};
 use crate::cluster::cx::ClusterCx;
@@ -11,10 +11,7 @@ use crate::failover::lease_profile::LEASE_PEER_TIMEOUT_MS;
 /// A restore's step before it stops the API. Nothing would turn off the StatefulSet controller of a host that runs without its agent.
 pub(super) fn controllers_can_stop(cx: &ClusterCx<'_>) -> Step {
     let state = cx.state;
-    if state.feature_level < FENCING_LEVEL
-        || state.nodes.records.is_empty()
-        || state.restore_stops_api()
-    {
+    if state.nodes.records.is_empty() || state.restore_stops_api() {
         return Step::Passed;
     }
     let vip = cx

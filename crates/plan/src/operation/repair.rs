@@ -167,12 +167,6 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
         let advice = "wait; `khactl etcd status` shows which members answer";
         return Some((why, advice.to_owned()));
     }
-    if cx.state.feature_level == 0 {
-        let advice = format!(
-            "run `khactl remove {name} --force`. Once that has succeeded, run `khactl reset --force` and `khactl join` on {name}"
-        );
-        return Some(("repairs require feature level 1".to_owned(), advice));
-    }
     if part == Part::Etcd
         && let Some(cause) = conflicts::blocker(cx.state, Wanted::AutomaticEtcdRepair, None)
     {

@@ -150,7 +150,8 @@ fn older_than<'a>(cx: &ClusterCx<'a>, age_ms: u64) -> Vec<&'a Host> {
     hosts
 }
 
-/// Not at level 0, and not again after an operator has aborted the automatic restart, until the API server is restarted by command.
+/// Not again after an operator has aborted the automatic restart, until the API server is
+/// restarted by command.
 fn may_restart(cx: &ClusterCx<'_>, host: &Host) -> bool {
     let last = cx.state.operation_of(OperationKind::Restart, &host.name);
     let restarted_by = host.restarted_by(ComponentName::KubeApiserver);
@@ -159,7 +160,7 @@ fn may_restart(cx: &ClusterCx<'_>, host: &Host) -> bool {
             && last.params.contains_key(CAUSE)
             && restarted_by.is_none_or(|by| by < id)
     });
-    cx.state.feature_level > 0 && !declined
+    !declined
 }
 
 pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
@@ -172,11 +173,7 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
         host: host.name.clone(),
         subject: String::new(),
         text: "kube-apiserver has run for more than 300 days, and its loopback certificate can expire after one year".to_owned(),
-        advice: if cx.state.feature_level == 0 {
-            "run `khactl upgrade features`; khad then restarts it".to_owned()
-        } else {
-            format!("run `khactl restart kube-apiserver --host {}`", host.name)
-        },
+        advice: format!("run `khactl restart kube-apiserver --host {}`", host.name),
     })
     .collect()
 }

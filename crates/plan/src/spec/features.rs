@@ -1,18 +1,20 @@
 //! Feature levels: what agents may write, so that every agent of the cluster can read it.
 //!
-//! Levels 0 to 6 are what khactl 0.1.0 to 0.7.0 read. The cluster's level is replicated state, and only goes up.
+//! The cluster's level is replicated state, and only goes up. The leader raises it to
+//! [`BASE_LEVEL`] by itself, and an operator raises it further.
 
 mod released_fields;
 mod requirement;
 
 use khactl_errors::codes;
+use khactl_model::state::BASE_LEVEL;
 use khactl_model::status::{ClusterStatus, Problem};
 use std::collections::BTreeMap;
 
 pub use khactl_model::state::SUPPORTED_LEVEL;
 pub use requirement::{Requirement, requirement, spec_requirement};
 
-/// The hosts that are not known to support `level`, each with the reason: `cp2 (khad 0.1.0)`, `cp3 (not reporting)`.
+/// The hosts that are not known to support `level`, each with the reason: `cp2 (khad 0.7.0)`, `cp3 (not reporting)`.
 pub fn hosts_below(status: &ClusterStatus, level: u32) -> Vec<String> {
     let hosts = status.hosts.iter();
     hosts
@@ -27,6 +29,14 @@ pub fn hosts_below(status: &ClusterStatus, level: u32) -> Vec<String> {
 /// What an operator has to do to bring the cluster to `level`.
 pub fn steps_to(status: &ClusterStatus, level: u32) -> String {
     match hosts_below(status, level).as_slice() {
+        [] if level <= BASE_LEVEL => {
+            "wait: khad raises the level by itself, after any restore that is running".to_owned()
+        }
+        hosts if level <= BASE_LEVEL => format!(
+            "upgrade and start khad on {}, or remove a permanently lost host with \
+             `khactl remove`; khad then raises the level by itself",
+            hosts.join(", ")
+        ),
         [] => "run `khactl upgrade features`; khad cannot be downgraded afterwards".to_owned(),
         hosts => format!(
             "upgrade and start khad on {}, then run `khactl upgrade features`",
@@ -60,15 +70,22 @@ pub fn advisories(status: &ClusterStatus) -> Vec<Problem> {
         });
     }
     if !status.hosts.is_empty() && status.feature_level < SUPPORTED_LEVEL {
+        let present = status.feature_level;
+        let (level, consequence) = if present < BASE_LEVEL {
+            let paused = format!("the automation is paused until it reaches level {BASE_LEVEL}");
+            (BASE_LEVEL, paused)
+        } else {
+            (
+                SUPPORTED_LEVEL,
+                format!("level {SUPPORTED_LEVEL} is available"),
+            )
+        };
         advisories.push(Problem {
             code: codes::LEVEL_AVAILABLE.to_owned(),
             host: String::new(),
             subject: String::new(),
-            text: format!(
-                "the cluster is at feature level {}, and level {SUPPORTED_LEVEL} is available",
-                status.feature_level
-            ),
-            advice: steps_to(status, SUPPORTED_LEVEL),
+            text: format!("the cluster is at feature level {present}, and {consequence}"),
+            advice: steps_to(status, level),
         });
     }
     advisories
@@ -98,21 +115,35 @@ mod tests {
     #[test]
     fn older_and_silent_hosts_are_named_with_the_command_to_run() {
         let mixed = status(
-            0,
+            BASE_LEVEL,
             &[
                 ("0.8.0", Some(SUPPORTED_LEVEL)),
-                ("0.3.0", Some(2)),
+                ("0.7.0", Some(BASE_LEVEL)),
                 ("", None),
             ],
         );
         let [versions, level] = &advisories(&mixed)[..] else {
             panic!("{:?}", advisories(&mixed));
         };
-        assert!(versions.text.ends_with("0.3.0 on cp2; 0.8.0 on cp1"));
+        assert!(versions.text.ends_with("0.7.0 on cp2; 0.8.0 on cp1"));
         assert_eq!(
             level.advice,
-            "upgrade and start khad on cp2 (khad 0.3.0), cp3 (not reporting), then run `khactl upgrade features`"
+            "upgrade and start khad on cp2 (khad 0.7.0), cp3 (not reporting), then run `khactl upgrade features`"
         );
+    }
+
+    #[test]
+    fn an_old_cluster_says_what_its_raise_waits_for() {
+        let advice = |third| {
+            let hosts = [("0.8.0", Some(SUPPORTED_LEVEL)), ("0.7.0", Some(6)), third];
+            let found = advisories(&status(2, &hosts)).pop().unwrap();
+            assert!(found.text.contains("paused until it reaches level 6"));
+            found.advice
+        };
+        let silent = advice(("", None));
+        assert!(silent.contains("khad on cp3 (not reporting), or remove"));
+        assert!(advice(("0.6.0", Some(5))).contains("khad on cp3 (khad 0.6.0), or"));
+        assert!(advice(("0.7.0", Some(6))).starts_with("wait: khad raises"));
     }
 
     #[test]

@@ -53,24 +53,8 @@ fn every_version_gets_the_arguments_that_it_knows() {
 }
 
 #[test]
-fn raising_the_level_restarts_each_etcd_and_api_server_once_and_nothing_else() {
-    let mut cluster = FakeCluster::of(3);
-    for facts in cluster.facts.values_mut() {
-        facts.etcd_version = Some("3.5.30".to_owned());
-    }
-    cluster.settle(20, |_| 1);
-    assert!(cluster.starts.is_empty());
-    cluster.raise_level(1);
-    cluster.settle(200, |_| 1);
-    let once = ["cp1", "cp2", "cp3"].into_iter().flat_map(|host| {
-        [ComponentName::Etcd, ComponentName::KubeApiserver].map(|name| ((host.to_owned(), name), 1))
-    });
-    assert_eq!(cluster.starts, once.collect());
-}
-
-#[test]
 fn etcd_waits_for_its_bundle_so_that_a_join_causes_no_rollout() {
-    let mut cluster = FakeCluster::at_level(1, 1);
+    let mut cluster = FakeCluster::of(1);
     let revisions = cluster.state.specs.len();
     cluster.admit(2, Role::ControlPlane);
     cluster.facts.get_mut("cp2").unwrap().etcd_version = None;

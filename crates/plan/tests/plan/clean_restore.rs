@@ -13,7 +13,7 @@ pub(crate) fn restore(backup: &ClusterState, interrupted_after: usize) -> FakeCl
     let mut cluster = FakeCluster::new(spec("v1.34.3"));
     let host = cluster.host("cp1").clone();
     cluster.state = ClusterState::default();
-    cluster.raise_level(1);
+    cluster.raise_level(khactl_model::state::SUPPORTED_LEVEL);
     let (secrets, next_keys) = split_secrets(backup.secrets.clone());
     if let Some(rotation) = InterruptedRotation::of(backup) {
         for count in [interrupted_after, usize::MAX] {
@@ -81,7 +81,7 @@ fn complete(cluster: &mut FakeCluster) -> Vec<String> {
 }
 
 fn rotating(key: Key, has_active: bool) -> FakeCluster {
-    let mut cluster = FakeCluster::at_level(1, 1);
+    let mut cluster = FakeCluster::of(1);
     if has_active && cluster.state.active_key(key).is_none() {
         cluster.propose(Command::SetSecret(SealedSecret {
             name: key.name().to_owned(),

@@ -154,7 +154,7 @@ fn check_pair(mut cluster: FakeCluster, running: Kind, wanted: Kind, round: usiz
 #[test]
 fn every_pair_of_operations_follows_the_table_and_ends_in_a_healthy_cluster() {
     for running in OperationKind::ALL {
-        let mut cluster = begin(running, 1);
+        let mut cluster = begin(running);
         for round in 0..6 {
             if cluster.state.running(running).is_none() {
                 break;
@@ -170,7 +170,7 @@ fn every_pair_of_operations_follows_the_table_and_ends_in_a_healthy_cluster() {
 
 #[test]
 fn no_etcd_member_restarts_while_another_is_rebuilt() {
-    let mut cluster = begin(Kind::Repair, 1);
+    let mut cluster = begin(Kind::Repair);
     cluster.propose(Command::PauseOperation {
         operation: 1,
         paused: true,
@@ -196,7 +196,7 @@ fn a_removal_waits_for_a_restarting_host() {
     for running in [Kind::Restart, Kind::Upgrade, Kind::Rotate] {
         for wanted in [Kind::Remove, Kind::Leave] {
             let case = format!("{wanted:?} during {running:?}");
-            let mut cluster = begin(running, 1);
+            let mut cluster = begin(running);
             cluster.run_until(|cluster| cluster.state.is_restarting(2, Etcd));
             request(&mut cluster, wanted).unwrap();
             let (id, _) = cluster.state.running(wanted).unwrap();
@@ -255,7 +255,7 @@ fn released_refusals_keep_their_codes() {
     ];
     for (wanted, kinds, code) in refusals {
         for &running in kinds {
-            let mut cluster = begin(running, 1);
+            let mut cluster = begin(running);
             if matches!(running, Rollout | Restart | Defrag | Upgrade | Rotate) {
                 cluster.run_until(|cluster| cluster.state.host_in_turn().is_some());
             }

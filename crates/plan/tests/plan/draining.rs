@@ -15,7 +15,7 @@ use crate::fake_nodes::{BROKEN, REJECTED};
 use crate::repair::{problem_text, rounds};
 
 fn with_nodes(max_unavailable: u16) -> FakeCluster {
-    let mut cluster = FakeCluster::at_level(2, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.add_nodes(&["n1", "n2", "n3"], max_unavailable);
     cluster
 }
@@ -27,7 +27,7 @@ fn finish(cluster: &mut FakeCluster) {
 
 /// cp2 has been told to reboot, and has not done so yet.
 fn told_to_reboot() -> FakeCluster {
-    let mut cluster = begin(Kind::Reboot, 2);
+    let mut cluster = begin(Kind::Reboot);
     cluster.run_until(|cluster| cluster.state.reboot_from("cp2").is_some());
     cluster
 }
@@ -78,7 +78,7 @@ fn only_a_cluster_without_redundancy_can_accept_an_interruption() {
         ..RebootSelection::default()
     };
     for size in [1, 2] {
-        let mut cluster = FakeCluster::at_level(2, size);
+        let mut cluster = FakeCluster::of(size);
         assert_eq!(cluster.reboot_all(), Err(codes::INTERRUPTION_NOT_CONFIRMED));
         cluster.reboot(&accepted).unwrap();
         finish(&mut cluster);
@@ -91,7 +91,7 @@ fn only_a_cluster_without_redundancy_can_accept_an_interruption() {
         |cluster| cluster.released_agents = [1].into(),
     ];
     for fault in faults {
-        let mut cluster = FakeCluster::at_level(2, 3);
+        let mut cluster = FakeCluster::of(3);
         fault(&mut cluster);
         assert_eq!(cluster.reboot(&accepted), Err(codes::REBOOT_UNSAFE));
     }
@@ -268,7 +268,7 @@ fn workloads_that_seem_broken_only_pause_a_rollout_until_it_is_resumed() {
 
 #[test]
 fn a_reboot_of_members_waits_for_workloads_but_does_not_pause_after_the_last() {
-    let mut cluster = FakeCluster::at_level(2, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.nodes.short = ["cp1", "cp2"].map(str::to_owned).into();
     cluster.reboot_all().unwrap();
     for (name, count) in [("cp2", 1), ("cp1", 3)] {
@@ -355,7 +355,7 @@ fn the_rejection_of_an_earlier_turn_or_configuration_pauses_nothing() {
 #[test]
 fn a_blocked_drain_continues_without_an_operator() {
     for kind in [Kind::NodeRollout, Kind::Reboot] {
-        let mut cluster = begin(kind, 2);
+        let mut cluster = begin(kind);
         cluster.nodes.budget_blocks = true;
         rounds(&mut cluster, 5);
         cluster.wall_s += 3_600;
@@ -431,7 +431,7 @@ fn the_addons_wait_for_the_images_of_the_nodes_that_can_import_them() {
 
 #[test]
 fn an_update_does_not_end_on_a_ready_condition_that_may_be_stale() {
-    let mut cluster = begin(Kind::NodeRollout, 2);
+    let mut cluster = begin(Kind::NodeRollout);
     cluster.run_until(|cluster| cluster.state.node_switches("n1"));
     cluster.nodes_act();
     for (early_s, version, ends) in [
@@ -474,7 +474,7 @@ fn a_node_that_fails_after_its_turn_holds_up_the_rollout() {
 
 #[test]
 fn an_updated_node_begins_another_rollout_only_after_maintenance() {
-    let mut cluster = begin(Kind::NodeRollout, 2);
+    let mut cluster = begin(Kind::NodeRollout);
     finish(&mut cluster);
     cluster
         .nodes
@@ -491,7 +491,7 @@ fn an_updated_node_begins_another_rollout_only_after_maintenance() {
 
 #[test]
 fn a_member_whose_node_stays_not_ready_fails_the_reboot() {
-    let mut cluster = FakeCluster::at_level(2, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.add_nodes(&["cp2"], 1);
     cluster.nodes.not_ready.insert("cp2".to_owned());
     let id = cluster.reboot_all().unwrap();
@@ -523,13 +523,13 @@ fn no_member_leaves_while_an_aborted_reboot_may_still_take_place() {
 #[test]
 fn no_turn_makes_the_quorum_depend_on_a_member_in_maintenance() {
     for (size, allowed) in [(3, false), (5, true)] {
-        let mut cluster = FakeCluster::at_level(2, size);
+        let mut cluster = FakeCluster::of(size);
         cluster.set_maintenance("cp3", true);
         assert_eq!(cluster.clone().defragment("").is_ok(), allowed);
         assert_eq!(cluster.restart(Etcd).is_ok(), allowed);
     }
     for kind in [Kind::Rollout, Kind::Upgrade, Kind::Rotate] {
-        let mut cluster = begin(kind, 2);
+        let mut cluster = begin(kind);
         cluster.set_maintenance("cp3", true);
         for _ in 0..60 {
             cluster.round();
@@ -559,7 +559,7 @@ fn silent_nodes_and_those_in_maintenance_get_a_later_rollout() {
 
 #[test]
 fn an_aborted_rollout_is_reported_and_continues_only_on_request() {
-    let mut cluster = begin(Kind::NodeRollout, 2);
+    let mut cluster = begin(Kind::NodeRollout);
     cluster.propose(abort(&cluster.state, 1, "test"));
     finish(&mut cluster);
     assert_eq!(cluster.nodes.running("second"), 0);
@@ -596,7 +596,7 @@ fn the_node_bundle_changes_only_when_an_upgrade_is_finalized() {
 
 #[test]
 fn members_in_maintenance_give_up_their_roles_unless_none_is_left() {
-    let mut cluster = FakeCluster::at_level(2, 3);
+    let mut cluster = FakeCluster::of(3);
     for (name, leader, drained) in [
         ("cp1", 2, [true, false, false]),
         ("cp2", 3, [true, true, false]),

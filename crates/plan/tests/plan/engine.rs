@@ -6,7 +6,9 @@ use khactl_model::command::{
 };
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ComponentState;
-use khactl_model::state::{EtcdStage, Key, Operation, OperationState, Role, SWITCH};
+use khactl_model::state::{
+    BASE_LEVEL, EtcdStage, Key, Operation, OperationState, Role, SUPPORTED_LEVEL, SWITCH,
+};
 use khactl_plan::effect::Effect;
 use khactl_plan::operation::{
     CONFIRM_DROP, CONFIRM_SWITCH, Journal, RotationTask, abort, begin_defrag, begin_repair,
@@ -57,7 +59,6 @@ impl Variant {
         let command = match self {
             Self::Rotate(key, _) => {
                 let mut cluster = FakeCluster::new(spec("v1.34.3"));
-                cluster.raise_level(1);
                 cluster.propose(Command::SetSecret(SealedSecret {
                     name: Key::Encryption.name().to_owned(),
                     sealed: vec![8],
@@ -70,7 +71,7 @@ impl Variant {
                 return (cluster, OperationKind::Rotate);
             }
             Self::RebootWithNodes => {
-                let mut cluster = FakeCluster::at_level(2, 3);
+                let mut cluster = FakeCluster::of(3);
                 cluster.add_nodes(&["cp2", "n1", "n2"], 2);
                 cluster.reboot_all().unwrap();
                 return (cluster, OperationKind::Reboot);
@@ -78,7 +79,7 @@ impl Variant {
             Self::RollBack => UpgradeCommand::RollBack { why: String::new() },
             Self::Finalize => UpgradeCommand::Finalize,
         };
-        let mut cluster = begin(OperationKind::Upgrade, 1);
+        let mut cluster = begin(OperationKind::Upgrade);
         cluster.run_until(|cluster| cluster.state.running(OperationKind::Upgrade).is_none());
         cluster.starts.clear();
         cluster.propose(Command::Upgrade(command));
@@ -157,13 +158,17 @@ pub(crate) fn recover(cluster: &mut FakeCluster) -> Command {
     })
 }
 
-pub(crate) fn begin(kind: OperationKind, level: u32) -> FakeCluster {
+pub(crate) fn begin(kind: OperationKind) -> FakeCluster {
+    begin_at(SUPPORTED_LEVEL, kind)
+}
+
+fn begin_at(level: u32, kind: OperationKind) -> FakeCluster {
     let mut cluster = match kind {
         OperationKind::Init => FakeCluster::new(spec("v1.34.3")),
-        OperationKind::Join => FakeCluster::at_level(level, 2),
-        _ => FakeCluster::at_level(level, 3),
+        OperationKind::Join => FakeCluster::of(2),
+        _ => FakeCluster::of(3),
     };
-    cluster.raise_level(level);
+    cluster.state.feature_level = level;
     let start = |host_name: &str| Command::StartOperation {
         kind,
         host_name: host_name.to_owned(),
@@ -355,6 +360,8 @@ fn run(
         };
         if let Effect::Propose(command) | Effect::ProposeAutomatic(command, _) = effect {
             let needs = khactl_plan::spec::features::requirement(command);
+            // Every operation also runs in a cluster that can still go back to 0.7.0.
+            let level = cluster.state.feature_level.min(BASE_LEVEL);
             assert!(
                 needs.is_none_or(|needs| needs.level <= level),
                 "{case}: {command:?}"
@@ -497,24 +504,23 @@ fn at_every_effect(fault: Fault) {
         check(begun, kind, Some(variant));
     }
     for kind in OperationKind::ALL {
-        if matches!(kind, OperationKind::Reboot | OperationKind::NodeRollout) {
-            check(begin(kind, 2), kind, None);
-            continue;
-        }
-        let needs_level_1 = fault == Fault::Pause
-            || matches!(
-                kind,
-                OperationKind::Rollout
-                    | OperationKind::Restart
-                    | OperationKind::Restore
-                    | OperationKind::Repair
-                    | OperationKind::Defrag
-                    | OperationKind::Upgrade
-                    | OperationKind::Rotate
-            );
-        for level in u32::from(needs_level_1)..=1 {
-            check(begin(kind, level), kind, None);
-        }
+        check(begin(kind), kind, None);
+    }
+    // These two get rid of a lost member, which keeps an old cluster at its level.
+    // Level 0 cannot pause an operation.
+    for kind in [OperationKind::Remove, OperationKind::Recover] {
+        check(begin_at(u32::from(fault == Fault::Pause), kind), kind, None);
+    }
+}
+
+#[test]
+fn an_unfinished_operation_of_an_old_release_ends_in_a_cluster_at_the_base_level() {
+    for kind in OperationKind::ALL {
+        let mut cluster = begin_at(kind.level(), kind);
+        let (id, _) = cluster.state.running(kind).unwrap();
+        run(cluster.clone(), kind, None, Fault::EffectLost, ROUNDS);
+        cluster.run_until(|cluster| cluster.state.feature_level == BASE_LEVEL);
+        assert_ne!(cluster.state.operations[&id].state, OperationState::Failed);
     }
 }
 

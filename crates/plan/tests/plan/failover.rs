@@ -7,7 +7,6 @@ mod world;
 
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::state::Role;
-use khactl_plan::spec::features::SUPPORTED_LEVEL;
 use std::sync::LazyLock;
 
 use crate::fake::FakeCluster;
@@ -29,8 +28,7 @@ fn seeds(quick: u64) -> std::ops::Range<u64> {
 
 /// The runs with three and five hosts.
 fn outcomes(fault: Fault, control: Control, quick_seeds: u64) -> impl Iterator<Item = Outcome> {
-    static CLUSTERS: LazyLock<[FakeCluster; 2]> =
-        LazyLock::new(|| [3, 5].map(|hosts| FakeCluster::at_level(SUPPORTED_LEVEL, hosts)));
+    static CLUSTERS: LazyLock<[FakeCluster; 2]> = LazyLock::new(|| [3, 5].map(FakeCluster::of));
     seeds(quick_seeds).flat_map(move |seed| {
         CLUSTERS
             .iter()
@@ -207,7 +205,7 @@ fn each_fault_of_the_wiring_leaves_a_write_waiting_for_seven_seconds() {
 
 #[test]
 fn a_khavip_that_has_just_restarted_is_no_witness_of_a_loss() {
-    let cluster = FakeCluster::at_level(SUPPORTED_LEVEL, 3);
+    let cluster = FakeCluster::of(3);
     for (control, counts) in [
         (Control::None, false),
         (Control::RestartedKhavipCounts, true),
@@ -221,7 +219,7 @@ fn a_khavip_that_has_just_restarted_is_no_witness_of_a_loss() {
 /// The cluster at each point of an operation at which its membership or the host in turn differs.
 fn stages(kind: OperationKind) -> Vec<FakeCluster> {
     let mut cluster = if kind == OperationKind::Join {
-        let mut cluster = FakeCluster::at_level(SUPPORTED_LEVEL, 3);
+        let mut cluster = FakeCluster::of(3);
         cluster.admit(4, Role::ControlPlane);
         cluster.propose(Command::StartOperation {
             kind,
@@ -229,7 +227,7 @@ fn stages(kind: OperationKind) -> Vec<FakeCluster> {
         });
         cluster
     } else {
-        crate::engine::begin(kind, SUPPORTED_LEVEL)
+        crate::engine::begin(kind)
     };
     let shape = |cluster: &FakeCluster| {
         let state = &cluster.state;

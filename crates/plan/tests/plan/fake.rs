@@ -13,7 +13,7 @@ use khactl_model::facts::{
 };
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
 use khactl_model::state::EtcdStage;
-use khactl_model::state::{ClusterState, Host, Role};
+use khactl_model::state::{ClusterState, Host, Role, SUPPORTED_LEVEL};
 use khactl_plan::cluster::agreement::{self, Comparison};
 use khactl_plan::effect::{Content, Effect};
 use khactl_plan::operation::is_evicted;
@@ -68,6 +68,8 @@ pub(crate) struct FakeCluster {
     pub(crate) silent: BTreeSet<u64>,
     /// Ids of hosts whose reports lack what khactl 0.2.0 did not send.
     pub(crate) released_agents: BTreeSet<u64>,
+    /// The feature level that a host reports, where it is not the highest.
+    pub(crate) reported_levels: BTreeMap<u64, u32>,
     pub(crate) etcd: Vec<EtcdMemberFact>,
     /// Ids of hosts whose Raft store is damaged, with the cause.
     pub(crate) quarantined: BTreeMap<u64, String>,
@@ -148,7 +150,7 @@ impl FakeCluster {
         plan_with(self.gate.clone(), cx)
     }
 
-    /// A cluster of one host on which nothing was done yet.
+    /// A cluster of one host at the highest feature level, on which nothing was done yet.
     pub(crate) fn new(spec: ValidSpec) -> Self {
         let ca = |name: &str| SealedCa {
             name: name.to_owned(),
@@ -167,6 +169,7 @@ impl FakeCluster {
             leader_id: 1,
             silent: BTreeSet::new(),
             released_agents: BTreeSet::new(),
+            reported_levels: BTreeMap::new(),
             etcd: Vec::new(),
             quarantined: BTreeMap::new(),
             etcd_health: BTreeMap::new(),
@@ -185,6 +188,7 @@ impl FakeCluster {
             turn_since_ms: None,
             failing_backends: BTreeSet::new(),
         };
+        cluster.raise_level(SUPPORTED_LEVEL);
         cluster.propose(Command::CreateCluster(CreateCluster {
             id: "00112233445566778899aabbccddeeff".to_owned(),
             name: cluster.spec.name.clone(),
@@ -211,18 +215,19 @@ impl FakeCluster {
 
     /// Hosts `cp1` to `cpN`, all joined, with no start counted.
     pub(crate) fn of(hosts: u8) -> Self {
-        Self::at_level(0, hosts)
-    }
-
-    /// The same with that feature level from the start.
-    pub(crate) fn at_level(level: u32, hosts: u8) -> Self {
         let mut cluster = Self::new(spec("v1.34.3"));
-        cluster.raise_level(level);
         for number in 2..=hosts {
             cluster.admit(number, Role::ControlPlane);
         }
         cluster.settle(60 * u32::from(hosts), |_| 1);
         cluster.starts.clear();
+        cluster
+    }
+
+    /// The same, as an earlier release has left it.
+    pub(crate) fn at_level(level: u32, hosts: u8) -> Self {
+        let mut cluster = Self::of(hosts);
+        cluster.state.feature_level = level;
         cluster
     }
 
@@ -652,7 +657,10 @@ impl FakeCluster {
             arguments: self.state.arguments_of(host.id).unwrap_or(0),
             unready: false,
             full: false,
-            feature_level: 1,
+            feature_level: *self
+                .reported_levels
+                .get(&host.id)
+                .unwrap_or(&SUPPORTED_LEVEL),
             boot_id: self.nodes.boot_id(&host.name),
             reboot_required: self.nodes.reboot_required.contains(&host.name),
             can_reboot: !is_released,
@@ -959,7 +967,7 @@ impl FakeCluster {
             .iter()
             .cloned();
         let host = self.host(name);
-        let service = self.spec.network.first_service_address().to_string();
+        let service = self.spec.kubernetes_service_address().to_string();
         vips.chain(extra)
             .chain([name.to_owned(), host.address.to_string(), service])
             .collect()
@@ -1021,7 +1029,7 @@ pub(crate) fn status<'a>(plan: &'a HostPlan, name: &str) -> &'a Status {
         .1
 }
 
-/// The facts of a host that has its bundle. This etcd release has the same arguments at every feature level.
+/// The facts of a host that has its bundle.
 fn new_host() -> Facts {
     Facts {
         etcd_version: Some("3.4.10".to_owned()),

@@ -52,7 +52,7 @@ impl Leader {
              controlPlane: {{kubernetesVersion: v1.34.3, bundle: /b}}\n  nodes: {{bundle: /n{fencing}}}\n"
         );
         let mut state = ClusterState {
-            feature_level: 3,
+            feature_level: khactl_model::state::SUPPORTED_LEVEL,
             ..ClusterState::default()
         };
         for (name, last) in NAMES.into_iter().zip(1..) {
@@ -74,7 +74,7 @@ impl Leader {
         }
     }
 
-    /// Raises the feature level, and adds a power-on command and these fields to `spec.nodes.fencing`.
+    /// Adds a power-on command and these fields to `spec.nodes.fencing`.
     fn with_power(mut self, fields: &str) -> Self {
         let text = format!(
             "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  vip: {{addresses: [10.77.0.100/24]}}\n  \
@@ -82,7 +82,6 @@ impl Leader {
              nodes: {{bundle: /n, fencing: {{command: [/off], powerOnCommand: [/on]{fields}}}}}\n"
         );
         self.spec = ClusterSpec::parse(&text).unwrap();
-        self.state.feature_level = 4;
         self
     }
 
@@ -232,7 +231,7 @@ fn a_tenth_of_the_nodes_are_fenced_automatically_and_a_removal_frees_a_place() {
 
 #[test]
 fn a_member_is_fenced_only_while_the_others_have_both_quorums() {
-    let mut cluster = begin(OperationKind::Defrag, 1);
+    let mut cluster = begin(OperationKind::Defrag);
     let blocked = |cluster: &crate::fake::FakeCluster, name: &str| {
         cluster.as_leader(|cx| obstacle(cx, name)).is_some()
     };
@@ -241,7 +240,7 @@ fn a_member_is_fenced_only_while_the_others_have_both_quorums() {
     cluster.now_ms += 10_000;
     cluster.round();
     assert!(blocked(&cluster, "cp3") && !blocked(&cluster, "n1"));
-    assert!(blocked(&begin(OperationKind::Restore, 1), "n1"));
+    assert!(blocked(&begin(OperationKind::Restore), "n1"));
 }
 
 #[test]

@@ -214,27 +214,17 @@ fn a_fault_that_comes_and_goes_moves_each_role_once() {
 }
 
 #[test]
-fn below_level_3_and_in_report_mode_the_fault_is_only_named() {
-    let reports = |world: &mut World| {
-        let yaml = world
-            .cluster
-            .spec
-            .to_yaml()
-            .replace("spec:\n", "spec:\n  failover: {impairedHosts: report}\n");
-        world.cluster.spec = parse(&yaml);
-    };
-    for limit in [reports, |world: &mut World| {
-        world.cluster.state.feature_level = 2;
-    }] {
-        let mut world = World::new(3, false);
-        limit(&mut world);
-        world.set(&BLACK_HOLE);
-        world.pass(15_000);
-        let (health, state) = (&world.health[&2], &world.cluster.state);
-        assert!(world.moves.is_empty() && health.avoided(state, 2).is_empty());
-        assert_eq!(health.blocks_stop(state, 2), None);
-        assert!(problems(&world)[0].contains("roles move only by hand"));
-    }
+fn in_report_mode_the_fault_is_only_named() {
+    let mut world = World::new(3, false);
+    let yaml = world.cluster.spec.to_yaml();
+    let yaml = yaml.replace("spec:\n", "spec:\n  failover: {impairedHosts: report}\n");
+    world.cluster.spec = parse(&yaml);
+    world.set(&BLACK_HOLE);
+    world.pass(15_000);
+    let (health, state) = (&world.health[&2], &world.cluster.state);
+    assert!(world.moves.is_empty() && health.avoided(state, 2).is_empty());
+    assert_eq!(health.blocks_stop(state, 2), None);
+    assert!(problems(&world)[0].contains("roles move only by hand"));
 }
 
 #[test]

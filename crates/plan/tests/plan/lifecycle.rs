@@ -84,7 +84,6 @@ fn no_sequence_violates_the_rules_for_data() {
 #[test]
 fn no_sequence_with_reboots_and_nodes_violates_the_rules_for_data() {
     let mut start = World::new(None);
-    start.cluster.raise_level(2);
     start.cluster.add_nodes(&["cp2", "n1", "n2"], 1);
     simulate(&start, actions::sequence_with_nodes);
 }
@@ -95,10 +94,9 @@ fn no_sequence_with_recoveries_joins_and_removals_violates_the_rules_for_data() 
 }
 
 #[test]
-fn no_sequence_at_the_highest_level_violates_the_rules_for_data() {
+fn no_sequence_at_the_base_level_violates_the_rules_for_data() {
     let mut start = World::new(None);
-    let level = khactl_plan::spec::features::SUPPORTED_LEVEL;
-    start.cluster.raise_level(level);
+    start.cluster.state.feature_level = khactl_model::state::BASE_LEVEL;
     simulate(&start, actions::sequence);
     simulate(&start, actions::sequence_with_recoveries);
     start.cluster.add_nodes(&["cp2", "n1", "n2"], 1);

@@ -41,7 +41,7 @@ fn recover(cluster: &mut FakeCluster, number: u8) -> RecoveryFact {
 
 #[test]
 fn only_a_single_known_recovery_in_place_continues_the_earlier_revisions() {
-    let mut cluster = FakeCluster::at_level(1, 3);
+    let mut cluster = FakeCluster::of(3);
     let stored = Lineage::default()
         .advance(&cluster.state, ETCD, None, 0)
         .unwrap();

@@ -16,6 +16,7 @@ mod external;
 mod failover;
 mod fake;
 mod fake_nodes;
+mod feature_level;
 mod fencing;
 mod handovers;
 mod impaired;

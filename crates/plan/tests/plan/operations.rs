@@ -14,10 +14,6 @@ use crate::maintenance::{alarm, size};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-fn at_level_1(hosts: u8) -> FakeCluster {
-    FakeCluster::at_level(1, hosts)
-}
-
 fn finish(cluster: &mut FakeCluster) {
     cluster.run_until(|cluster| cluster.state.running_operations().next().is_none());
 }
@@ -43,7 +39,7 @@ fn begin_join(cluster: &mut FakeCluster, number: u8) {
 fn a_joiner_that_stops_reporting_has_not_fetched_its_bundle() {
     use khactl_plan::operation::BUNDLE;
 
-    let mut cluster = at_level_1(3);
+    let mut cluster = FakeCluster::of(3);
     begin_join(&mut cluster, 4);
     let (operation, _) = cluster.state.running(OperationKind::Join).unwrap();
     for (step, state) in [
@@ -84,7 +80,7 @@ fn a_restart_that_would_lose_quorum_is_refused_and_one_without_a_second_instance
         (1, None, Khavip, "", "asks"),
         (1, None, KubeScheduler, "", "asks"),
     ] {
-        let mut cluster = at_level_1(hosts);
+        let mut cluster = FakeCluster::of(hosts);
         cluster.silent.extend(dead);
         let verdict = match cluster.as_leader(|cx| check_restart(cx, component, host)) {
             RestartVerdict::Safe => "safe".to_owned(),
@@ -100,7 +96,7 @@ fn a_restart_that_would_lose_quorum_is_refused_and_one_without_a_second_instance
 
 #[test]
 fn a_host_is_drained_before_its_api_server_restarts_and_no_other_is_touched() {
-    let mut cluster = at_level_1(3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(begin_restart(KubeApiserver, "cp2"));
     cluster.run_until(|cluster| cluster.state.is_restarting(2, KubeApiserver));
     for facts in cluster.facts.values() {
@@ -115,7 +111,7 @@ fn a_host_is_drained_before_its_api_server_restarts_and_no_other_is_touched() {
 
 #[test]
 fn an_api_server_stops_before_its_etcd_and_is_back_before_the_next_turn() {
-    let mut cluster = at_level_1(3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(begin_restart(Etcd, ""));
     // etcd's leader is last.
     for id in [2, 3, 1] {
@@ -135,7 +131,7 @@ fn an_api_server_stops_before_its_etcd_and_is_back_before_the_next_turn() {
 
 #[test]
 fn a_restart_of_etcd_ends_at_an_api_server_that_does_not_start_again() {
-    let mut cluster = at_level_1(3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(begin_restart(Etcd, ""));
     cluster.run_until(|cluster| cluster.starts.len() == 2);
     cluster.exit("cp2", KubeApiserver, 3);
@@ -149,7 +145,7 @@ fn a_restart_of_etcd_ends_at_an_api_server_that_does_not_start_again() {
 
 #[test]
 fn a_restart_of_etcd_does_not_depend_on_an_api_server_that_was_failing_before() {
-    let mut cluster = at_level_1(3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(begin_restart(Etcd, "cp2"));
     for _ in 0..60 {
         cluster.exit("cp2", KubeApiserver, 3);
@@ -164,7 +160,7 @@ fn a_restart_of_etcd_does_not_depend_on_an_api_server_that_was_failing_before() 
 #[test]
 fn the_only_api_server_and_one_under_an_alarm_outlive_their_etcd() {
     for (hosts, has_alarm) in [(1, false), (3, true)] {
-        let mut cluster = at_level_1(hosts);
+        let mut cluster = FakeCluster::of(hosts);
         if has_alarm {
             alarm(&mut cluster, NOSPACE, "cp1");
             size(&mut cluster, 2_048, 2_048);
@@ -180,7 +176,7 @@ fn the_only_api_server_and_one_under_an_alarm_outlive_their_etcd() {
 
 #[test]
 fn khavip_restarts_last_on_the_holder() {
-    let mut cluster = at_level_1(3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(begin_restart(Khavip, ""));
     for id in [2, 3, 1] {
         cluster.run_until(|cluster| cluster.state.is_restarting(id, Khavip));
@@ -189,7 +185,7 @@ fn khavip_restarts_last_on_the_holder() {
 
 #[test]
 fn a_restart_waits_while_a_host_is_lost_and_fails_at_a_crash_loop() {
-    let mut cluster = at_level_1(3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(begin_restart(Etcd, ""));
     cluster.round();
     cluster.silent.insert(3);
@@ -211,7 +207,7 @@ fn a_restart_waits_while_a_host_is_lost_and_fails_at_a_crash_loop() {
 
 #[test]
 fn a_restart_and_a_rollout_never_have_two_hosts_in_turn() {
-    let mut cluster = at_level_1(3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(begin_restart(Etcd, ""));
     cluster.round();
     cluster.propose(cluster.change_of_arguments("v: '4'"));
@@ -240,10 +236,6 @@ fn an_old_api_server_is_restarted_before_its_loopback_certificate_expires() {
     };
     assert!(codes(&cluster).is_empty());
     cluster.pass(DAY_MS);
-    assert_eq!(cluster.plan_cluster().effects, []);
-    assert_eq!(codes(&cluster), ["KHA3134"; 3], "level 0 has no restarts");
-    let mut cluster = at_level_1(3);
-    cluster.pass(300 * DAY_MS);
     for _ in 0..100 {
         cluster.round();
     }
@@ -260,12 +252,10 @@ fn an_old_api_server_is_restarted_before_its_loopback_certificate_expires() {
 }
 
 #[test]
-fn a_rollout_is_journaled_from_level_1_on_and_a_newer_one_supersedes_it_even_while_paused() {
+fn a_newer_rollout_supersedes_one_even_while_it_is_paused() {
     let mut cluster = FakeCluster::of(3);
     cluster.propose(cluster.change_of_arguments("v: '4'"));
     cluster.run_until(|cluster| !cluster.starts.is_empty());
-    assert_eq!(journal(&cluster), []);
-    cluster.raise_level(1);
     cluster.propose(Command::PauseOperation {
         operation: 1,
         paused: true,
@@ -300,10 +290,9 @@ fn a_rollout_is_journaled_from_level_1_on_and_a_newer_one_supersedes_it_even_whi
 }
 
 #[test]
-fn a_running_operation_is_evicted_only_at_level_0() {
+fn a_running_operation_is_evicted_only_in_a_log_of_level_0() {
     for level in [0, 1] {
-        let mut cluster = FakeCluster::of(1);
-        cluster.raise_level(level);
+        let mut cluster = FakeCluster::at_level(level, 1);
         for operation in 1..=250 {
             cluster.propose(Command::StartOperation {
                 kind: OperationKind::Join,
@@ -407,7 +396,7 @@ fn a_joiner_whose_removal_was_aborted_is_kept() {
 
 #[test]
 fn a_restart_is_refused_while_a_rollout_has_a_host_in_turn() {
-    let mut cluster = at_level_1(3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(cluster.change_of_arguments("v: '4'"));
     cluster.run_until(|cluster| cluster.state.host_in_turn().is_some());
     assert_eq!(
@@ -419,7 +408,7 @@ fn a_restart_is_refused_while_a_rollout_has_a_host_in_turn() {
 #[test]
 fn an_old_api_server_whose_restart_is_held_up_or_aborted_is_reported() {
     let reported = |cluster: &FakeCluster| cluster.plan_cluster().problems.len();
-    let mut cluster = at_level_1(1);
+    let mut cluster = FakeCluster::of(1);
     cluster.pass(300 * DAY_MS);
     cluster.run_until(|cluster| !journal(cluster).is_empty());
     let mut aborted = cluster.clone();

@@ -49,7 +49,7 @@ fn configure(cluster: &mut FakeCluster, pool: &str, id: &str) {
 
 /// A node's first letter is its pool, except for `n1`. All run the configuration `first`. Only `a` allows two at a time.
 fn pooled() -> FakeCluster {
-    let mut cluster = FakeCluster::at_level(3, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.add_nodes(&NODES, 1);
     let pools = json!({"a": {"maxUnavailable": 2}, "b": {}});
     cluster.spec = with_field(&cluster.spec, &["pools"], pools);

@@ -13,7 +13,7 @@ use khactl_plan::operation::{RepairRefusal, begin_repair, is_evicted};
 use crate::fake::{FakeCluster, NEVER_READY, parse, started};
 
 pub(crate) fn cluster(hosts: u8) -> FakeCluster {
-    FakeCluster::at_level(1, hosts)
+    FakeCluster::of(hosts)
 }
 
 pub(crate) fn rounds(cluster: &mut FakeCluster, count: usize) {
@@ -270,16 +270,11 @@ fn a_repair_that_gives_way_to_one_of_the_store_begins_again_at_once() {
 }
 
 #[test]
-fn without_automatic_repair_or_feature_level_1_the_operator_is_told() {
-    let mut off = cluster(3);
-    switch_automatic_off(&mut off);
-    for (mut cluster, why) in [
-        (off, "automatic is false"),
-        (FakeCluster::of(3), "feature level 1"),
-    ] {
-        lose_etcd_data(&mut cluster, "cp2");
-        rounds(&mut cluster, 10);
-        assert_eq!(repairs(&cluster), []);
-        assert!(problem_text(&cluster, "KHA3294").contains(why), "{why}");
-    }
+fn without_automatic_repair_the_operator_is_told() {
+    let mut cluster = cluster(3);
+    switch_automatic_off(&mut cluster);
+    lose_etcd_data(&mut cluster, "cp2");
+    rounds(&mut cluster, 10);
+    assert_eq!(repairs(&cluster), []);
+    assert!(problem_text(&cluster, "KHA3294").contains("automatic is false"));
 }

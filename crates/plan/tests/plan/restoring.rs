@@ -30,7 +30,7 @@ fn params(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 
 /// Three hosts, of which cp2 has begun to restore a database of that size as generation 7.
 fn restoring(mib: u64) -> FakeCluster {
-    let mut cluster = FakeCluster::at_level(1, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(Command::BeginOperation {
         kind: OperationKind::Restore,
         host_name: "cp2".to_owned(),
@@ -351,6 +351,7 @@ fn the_loser_of_two_restores_changes_nothing_in_any_order_of_their_entries() {
 #[test]
 fn a_change_whose_last_command_is_refused_leaves_nothing() {
     let mut cluster = restoring(100);
+    cluster.state.feature_level = BATCH_LEVEL - 1;
     let refused = Command::AbortRemoval { operation: 99 };
     let commands = vec![Command::SetSecret(keys("a")), refused];
     assert!(cluster.state.entries_for(commands.clone()).is_err());

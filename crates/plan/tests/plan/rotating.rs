@@ -21,7 +21,7 @@ pub(crate) fn begin(key: Key) -> Command {
 }
 
 fn rotating(key: Key) -> FakeCluster {
-    let mut cluster = FakeCluster::at_level(1, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(begin(key));
     cluster
 }
@@ -104,7 +104,7 @@ fn the_kubernetes_ca_waits_for_the_operator_before_the_switch() {
 
 #[test]
 fn a_replaced_ca_restarts_its_components_once_beside_a_paused_rotation() {
-    let mut cluster = FakeCluster::at_level(2, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(begin(Key::Kubernetes));
     (0..300).for_each(|_| cluster.round());
     cluster.starts.clear();
@@ -157,7 +157,7 @@ fn the_last_pause_names_the_network_plugin_if_its_token_stops_working() {
 #[test]
 fn requested_keys_are_reported_until_their_rotation_begins() {
     const LATER_MS: i64 = 3_600_000;
-    let mut cluster = FakeCluster::at_level(1, 3);
+    let mut cluster = FakeCluster::of(3);
     finish(&mut cluster, Key::Lease);
     request(&mut cluster, &[Key::FrontProxy, Key::Etcd, Key::Lease]);
     assert_eq!(reported(&cluster, 1_000), (String::new(), 1));
@@ -169,7 +169,7 @@ fn requested_keys_are_reported_until_their_rotation_begins() {
     aborted.propose(Command::Keys(KeyCommand::Discard { operation }));
     assert!(requested::is_obsolete(&aborted.state));
 
-    let mut cluster = FakeCluster::at_level(1, 3);
+    let mut cluster = FakeCluster::of(3);
     finish(&mut cluster, Key::Lease);
     request(&mut cluster, &[Key::Agents, Key::Etcd, Key::Lease]);
     finish(&mut cluster, Key::Etcd);

@@ -24,7 +24,7 @@ fn spec(vip: &str, etcd: &str) -> ValidSpec {
 }
 
 fn led_by_witness() -> FakeCluster {
-    let mut cluster = FakeCluster::at_level(2, 2);
+    let mut cluster = FakeCluster::of(2);
     cluster.admit(3, Role::Witness);
     cluster.settle(120, |_| 1);
     cluster.etcd_leader = 3;

@@ -10,7 +10,7 @@ use crate::repair::{problem_text, rounds};
 
 /// Stops the agent of the first host just as it is told to start. Its components keep running.
 fn lose_host_in_turn(kind: Kind) -> (FakeCluster, u64) {
-    let mut cluster = begin(kind, 1);
+    let mut cluster = begin(kind);
     cluster.run_until(|cluster| {
         let step = cluster.state.running(kind).unwrap().1.steps.last();
         step.is_some_and(|step| step.name.starts_with(RESTART) || step.name == DEFRAGMENT)
@@ -75,7 +75,7 @@ fn a_host_that_missed_its_turn_gets_another() {
 
 #[test]
 fn a_forgotten_pause_and_a_rollout_without_a_record_are_reported() {
-    let mut cluster = begin(Kind::Restart, 1);
+    let mut cluster = begin(Kind::Restart);
     cluster.propose(Command::PauseOperation {
         operation: 1,
         paused: true,
@@ -85,7 +85,7 @@ fn a_forgotten_pause_and_a_rollout_without_a_record_are_reported() {
         stalled(&cluster).contains("run `khactl operation resume 1`; `khactl operation abort 1`")
     );
 
-    let mut cluster = begin(Kind::Rollout, 0);
+    let mut cluster = begin(Kind::Rollout);
     cluster.silent.insert(3);
     cluster.wall_s += 601;
     assert!(stalled(&cluster).contains("`khactl config rollback`"));
@@ -98,7 +98,7 @@ fn the_deadline_of_a_turn_begins_again_after_a_restore() {
         cluster.pass(301_000);
     };
     let goal = |cluster: &FakeCluster| cluster.state.upgrades.current.as_ref().unwrap().goal;
-    let mut cluster = begin(Kind::Upgrade, 1);
+    let mut cluster = begin(Kind::Upgrade);
     cluster.run_until(|cluster| {
         let state = &cluster.state;
         state
@@ -127,7 +127,7 @@ fn the_deadline_of_a_turn_begins_again_after_a_restore() {
 #[test]
 fn a_halted_operation_is_reported_unless_its_own_status_does_that() {
     for kind in Kind::ALL {
-        let mut cluster = begin(kind, 1);
+        let mut cluster = begin(kind);
         cluster.propose(Command::HaltOperation {
             operation: cluster.state.running(kind).unwrap().0,
             step: String::new(),

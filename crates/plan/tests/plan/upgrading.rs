@@ -186,7 +186,7 @@ pub(crate) fn begin(etcd: &str, emulate: bool) -> Command {
 }
 
 fn upgrading(etcd: &str, emulate: bool) -> FakeCluster {
-    let mut cluster = FakeCluster::at_level(1, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(begin(etcd, emulate));
     cluster
 }

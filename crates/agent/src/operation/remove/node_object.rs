@@ -78,7 +78,7 @@ pub(super) async fn await_deletion(member: &Member, name: &str, progress: &Progr
     if barred.await == Some(false) {
         let text = format!(
             "the admission policy for removed nodes does not list {name}, so its kubelet can register again. That policy needs \
-             Kubernetes 1.30 and feature level 3; otherwise see the leader's log"
+             Kubernetes 1.30; otherwise see the leader's log"
         );
         progress.warn(STEP, &text).await;
     }

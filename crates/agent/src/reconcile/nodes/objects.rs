@@ -38,7 +38,7 @@ pub(super) async fn run(member: &Member) {
     loop {
         time::tick(POLL_INTERVAL).await;
         let (state, now_ms) = (member.cluster.state(), time::boot_ms());
-        let Some(spec) = current.active(&state).filter(|_| state.feature_level >= 2) else {
+        let Some(spec) = current.active(&state) else {
             continue;
         };
         let newest = state.specs.last().map(|stored| stored.revision);
@@ -122,10 +122,6 @@ async fn bar_removed(
         state.nodes.removed.clone(),
         state.nodes.records.keys().cloned().collect::<BTreeSet<_>>(),
     );
-    // An older leader would not let a name in again.
-    if state.feature_level < 3 {
-        return removed;
-    }
     let is_own = |name: &&str| match nodes.iter().find(|node| node.name() == *name) {
         None if members_run_kubelets(spec) => true,
         node => deletes_object(&state, name, node.map_or("", ManagedNode::key_pin)),

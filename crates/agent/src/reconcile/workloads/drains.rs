@@ -265,7 +265,7 @@ pub(crate) async fn evict(member: &Member, name: &str, since_ms: i64) -> Remaini
 /// Uncordons the hosts whose turn or maintenance has ended. False if that has failed.
 pub(crate) async fn uncordon(member: &Member) -> bool {
     let state = member.cluster.state();
-    if state.feature_level < 2 || !state.runs_etcd() {
+    if !state.runs_etcd() {
         return true;
     }
     let Ok(client) = api(member).await else {

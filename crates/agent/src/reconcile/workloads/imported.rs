@@ -36,7 +36,7 @@ pub(crate) async fn update(member: &Member, current: &mut CurrentSpec) -> Option
     let spec = current.active(&state)?;
     let ca_pem = state.trusted_pem(Key::Kubernetes)?;
     // The set of a worker token has that object.
-    if state.feature_level >= 3 && !state.manifests.sets.contains_key(KUBEADM) {
+    if !state.manifests.sets.contains_key(KUBEADM) {
         let published = pod_range::publish(&api, &spec).await;
         member.task_log.note("publish the pod range", published)?;
     }

@@ -28,6 +28,5 @@ pub(super) fn gather(member: &Member, has_backups: bool, leading_ms: u64) -> Exa
         pending_sets,
         pending_backups,
         pending_hashes: voters > 1 && comparison.is_none_or(|found| found.hashes.len() < voters),
-        unrecorded_rollout: state.feature_level == 0 && state.host_in_turn().is_some(),
     }
 }

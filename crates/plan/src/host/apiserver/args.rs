@@ -102,10 +102,9 @@ pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
     if cx.kubernetes(ComponentName::KubeApiserver).minor < 24 {
         flags.set("insecure-port", "0");
     }
-    // Level 0 keeps the arguments of khactl 0.1.0. `shutdown-send-retry-after` also limits the stop, but tells clients to wait 5 s
-    // instead of reconnecting at once, so it is only the fallback.
+    // `shutdown-send-retry-after` also limits the stop, but tells clients to wait 5 s instead of
+    // reconnecting at once, so it is only the fallback.
     match cx.kubernetes(ComponentName::KubeApiserver).minor {
-        _ if cx.state.feature_level == 0 => {}
         27.. => {
             flags.set("shutdown-watch-termination-grace-period", WATCH_GRACE);
         }

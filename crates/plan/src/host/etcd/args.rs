@@ -27,7 +27,9 @@ const STABLE_FLAGS_SINCE: Release = (3, 6, 0);
 /// its release's flags would then need a rollout.
 pub(crate) fn undetermined(cx: &Cx<'_>) -> Option<String> {
     let bundle = cx.bundle(ComponentName::Etcd)?;
-    (cx.state.feature_level > 0 && cx.facts.etcd_version.is_none())
+    cx.facts
+        .etcd_version
+        .is_none()
         .then(|| format!("the manifest of the bundle {bundle} is missing or unreadable"))
 }
 
@@ -69,9 +71,7 @@ pub(crate) fn render(cx: &Cx<'_>) -> Vec<String> {
             // The default from 3.5 on. Without it, a follower that stalls briefly deposes a healthy leader.
             .set("pre-vote", "true");
     }
-    // Level 0 keeps the arguments of khactl 0.1.0, so that neither an upgrade nor a downgrade restarts etcd.
     let release = cx.facts.etcd_version.as_deref().and_then(numbers);
-    let release = release.filter(|_| cx.state.feature_level > 0);
     if release >= Some(STABLE_FLAGS_SINCE) {
         flags.unset("experimental-initial-corrupt-check");
         flags.unset("experimental-corrupt-check-time");

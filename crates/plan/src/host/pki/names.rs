@@ -34,11 +34,7 @@ pub(super) fn are_outdated(cx: &Cx<'_>, fact: &CertificateFact) -> bool {
     wanted.extend([
         cx.host.name.clone(),
         cx.host.address.to_string(),
-        // A leader of 0.1.0 signs no other.
-        match cx.state.feature_level {
-            0 => cx.spec.network.first_service_address().to_string(),
-            _ => cx.spec.kubernetes_service_address().to_string(),
-        },
+        cx.spec.kubernetes_service_address().to_string(),
     ]);
     if wanted.iter().any(|name| !has(&fact.sans, name)) {
         return true;

@@ -119,8 +119,9 @@ pub fn advisory(spec: &ClusterSpec) -> Option<Problem> {
         code: codes::NODE_FENCE_NO_POWER_ON.to_owned(),
         host: String::new(),
         subject: String::new(),
-        text: "a node that is fenced automatically stays off until an operator powers it on".to_owned(),
-        advice: "add `powerOnCommand` under spec.nodes.fencing, which needs feature level 4; with the packaged agent, it is \
+        text: "a node that is fenced automatically stays off until an operator powers it on"
+            .to_owned(),
+        advice: "add `powerOnCommand` under spec.nodes.fencing; with the packaged agent, it is \
                  `[/usr/bin/khactl-fence-agent, \"on\"]`"
             .to_owned(),
     })

@@ -56,7 +56,7 @@ impl World {
             })
             .unwrap();
         assert_eq!(state.hosts["n1"].id, 1);
-        state.feature_level = 3;
+        state.feature_level = khactl_model::state::SUPPORTED_LEVEL;
         for index in 1..=nodes {
             let record = NodeRecord {
                 address: address(index),
@@ -212,7 +212,13 @@ fn another_machine_at_the_same_address_has_not_answered_before() {
 
 #[test]
 fn report_and_lower_levels_have_the_verdict_without_its_consequences() {
-    for (settings, level) in [("failover: {lostNodes: report}", 3), ("", 2)] {
+    for (settings, level) in [
+        (
+            "failover: {lostNodes: report}",
+            khactl_model::state::SUPPORTED_LEVEL,
+        ),
+        ("", 2),
+    ] {
         let mut world = World::new(4, settings);
         world.state.feature_level = level;
         world.run(1, |_, _| true);

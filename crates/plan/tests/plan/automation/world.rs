@@ -124,8 +124,7 @@ struct World {
 }
 
 pub(super) fn simulate(situation: Situation, mode: Mode) -> Outcome {
-    static FORMED: LazyLock<FakeCluster> =
-        LazyLock::new(|| FakeCluster::at_level(SUPPORTED_LEVEL, 3));
+    static FORMED: LazyLock<FakeCluster> = LazyLock::new(|| FakeCluster::of(3));
     let mut cluster = FORMED.clone();
     cluster.pass(600_000);
     cluster.is_paused = mode == Mode::Paused;

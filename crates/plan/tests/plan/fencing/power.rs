@@ -44,7 +44,10 @@ fn power_on(leader: &Leader) -> Option<PowerCommand> {
 fn a_rebooting_node_only_seems_lost_and_its_next_start_ends_the_grace() {
     let mut leader = Leader::with_lost_nodes();
     leader.facts.reports.get_mut("n1").unwrap().0.shutting_down = true;
-    assert_eq!(leader.view().shutdowns(), None);
+    // A cluster that awaits its raise would refuse the entry.
+    let mut old = leader.clone();
+    old.state.feature_level = khactl_model::state::POWER_LEVEL - 1;
+    assert_eq!(old.view().shutdowns(), None);
     assert_eq!(fenced_at_s(leader.clone()), Some(600));
     assert!(leader.view().manual("n1").is_ok());
 

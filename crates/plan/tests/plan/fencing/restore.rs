@@ -202,7 +202,7 @@ fn nodes_that_are_newer_than_the_backup_are_awaited() {
 }
 
 fn with_nodes() -> FakeCluster {
-    let mut cluster = FakeCluster::at_level(3, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.add_nodes(&["n1", "n2"], 1);
     cluster.nodes.stay_unsettled = true;
     cluster

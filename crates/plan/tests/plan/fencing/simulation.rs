@@ -2,12 +2,10 @@
 //! probes lag; fence commands fail and hang; the Pod is evicted; etcd is restored, also by a leader that knows no fence. Every step of
 //! a leader's work on a fence may be delayed by minutes, which is what a deposed leader amounts to.
 //! The whole site loses power, its machines boot early or late, and the cluster is recovered.
-//! From feature level 4, machines announce shutdowns that may never happen, and the leader powers fenced machines on.
+//! Machines announce shutdowns that may never happen, and the leader powers fenced machines on.
 
 use khactl_model::nodes::{Desired, NodeFacts, Reach, StatefulPods};
-use khactl_model::state::{
-    FenceCommand, FenceStage, NodeFence, NodeFencing, POWER_LEVEL, PowerCommand,
-};
+use khactl_model::state::{FenceCommand, FenceStage, NodeFence, NodeFencing, PowerCommand};
 use khactl_plan::nodes::fencing::gate::{self, Permission};
 use khactl_plan::nodes::fencing::restore::{
     CatchUp, Restored, RestoredPod, StoredPods, holds_kubelet,
@@ -208,7 +206,7 @@ impl World {
             }
             53 => self.back_up_or_restore(),
             54 | 55 if machine.link != Link::Cut => self.evict(index),
-            56 | 57 if self.leader.state.feature_level >= POWER_LEVEL => self.announce(index),
+            56 | 57 => self.announce(index),
             _ => {}
         }
     }

@@ -150,7 +150,7 @@ fn an_impaired_host_is_the_last_resort_and_a_comparison_overrules_a_wrong_suspic
 
 #[test]
 fn a_restart_that_is_held_back_does_not_delay_an_operators_maintenance() {
-    let mut cluster = FakeCluster::at_level(2, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.set_maintenance("cp1", true);
     let mut reports = cluster.reports();
     for component in &mut reports.get_mut(&2).unwrap().0.components {
@@ -175,7 +175,7 @@ fn a_restart_that_is_held_back_does_not_delay_an_operators_maintenance() {
 
 #[test]
 fn a_rollout_waits_for_a_broken_api_server_but_not_for_a_busy_one() {
-    let mut cluster = FakeCluster::at_level(2, 3);
+    let mut cluster = FakeCluster::of(3);
     cluster.propose(cluster.change_of_arguments("max-requests-inflight: '20'"));
     let mut reports = cluster.reports();
     for component in &mut reports.get_mut(&2).unwrap().0.components {

@@ -72,7 +72,6 @@ impl World {
                 },
             );
         }
-        cluster.state.feature_level = 3;
         cluster.state.lease.members = (1..=hosts.into()).collect();
         for host in cluster.state.hosts.values_mut() {
             host.etcd.stage = EtcdStage::Voter;

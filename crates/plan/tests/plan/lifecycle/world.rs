@@ -34,7 +34,6 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(defect: Option<Defect>) -> Self {
         let mut cluster = FakeCluster::new(spec("v1.34.3"));
-        cluster.raise_level(1);
         cluster.propose(Command::SetSecret(data::secret(
             Key::Encryption.name(),
             "key-0",

@@ -279,8 +279,7 @@ fn a_difference_is_confirmed_only_while_the_same_member_is_outvoted() {
 
 #[test]
 fn only_the_leader_compares_periodically_and_only_if_etcd_does_not() {
-    let mut cluster = cluster(3);
-    cluster.state.feature_level = 6;
+    let cluster = cluster(3);
     let (state, mut spec) = (&cluster.state, ClusterSpec::clone(&cluster.spec));
     let mut timer = Timer::new(0);
     assert!(!timer.is_due(&spec, state, true, 5_000));

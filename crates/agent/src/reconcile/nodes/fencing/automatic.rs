@@ -41,7 +41,7 @@ struct Failure {
 pub(crate) fn verdict(member: &Member, spec: &ClusterSpec, name: &str, leases: &Leases) -> Verdict {
     let obstacle = with_cluster_cx(member, CONTEXT, |cx| obstacle(cx, name));
     let obstacle = obstacle.unwrap_or_else(|error| Some(error.cause));
-    let obstacle = obstacle.or_else(|| member.paused_until_ms().map(|_| PAUSED.to_owned()));
+    let obstacle = obstacle.or_else(|| member.is_paused().then(|| PAUSED.to_owned()));
     let health = member.health.current();
     with_view(member, spec, |view| {
         let starting = view.excuse_of_cold_start(name, &health.observations, time::wall_ms());
@@ -162,7 +162,7 @@ async fn fence(
     let begun = begin(member, &actor, name, command).await;
     let id = begun.map_err(|error| error.cause)?;
     // Beginning may take seconds. A later pause lets the command finish, because the node may already be off.
-    if member.paused_until_ms().is_some() {
+    if member.is_paused() {
         cancel(member, name, id).await;
         return Ok(());
     }

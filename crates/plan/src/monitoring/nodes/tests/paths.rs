@@ -149,7 +149,7 @@ fn a_host_whose_own_probes_fail_wrongly_raises_no_problem() {
 #[test]
 fn only_a_minority_whose_pod_network_carries_nothing_is_tainted_until_it_recovers() {
     let tainted = |mut world: World| {
-        world.state.feature_level = 3;
+        world.state.feature_level = khactl_model::state::SUPPORTED_LEVEL;
         Vec::from_iter(world.view().network_down()).join(" ")
     };
     assert_eq!(tainted(cut_off(2, &["n1"], BLOCKED)), "n1");
