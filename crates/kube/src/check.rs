@@ -1,4 +1,9 @@
-//! The calls that only `khactl check` makes.
+//! What the checks of `khactl check` are made of, and the calls that only they make.
+
+pub mod kubelet;
+mod outcome;
+pub mod pods;
+mod session;
 
 use std::pin::pin;
 use std::time::Duration;
@@ -11,6 +16,11 @@ use serde_json::{Value, json};
 
 use crate::api::{Api, ApiError, WRITE_TIMEOUT, escape, root_cause};
 use crate::decode::parse;
+
+pub use kubelet::shell;
+pub use outcome::{Fault, Outcome};
+pub use pods::Pod;
+pub use session::{Cluster, Session, items, lifetime_s, name_of, retry};
 
 const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Any 16 bytes will do: the key guards against caching proxies, which TLS excludes.

@@ -2,7 +2,6 @@
 
 mod advice;
 mod backend;
-mod policies;
 mod pressure;
 mod rollout;
 mod stateful_sets;
@@ -22,9 +21,9 @@ use backend::{Backend, Target};
 
 pub(crate) use advice::how_to_add;
 pub use advice::{hosts_without_node, no_addons, node_restriction_dropped, routes_to_endpoints};
-pub use policies::unenforced_policies;
 pub use pressure::exhausted_nodes;
 pub use rollout::Rollouts;
+pub(crate) use rollout::pod::Pod;
 pub use stateful_sets::stuck_stateful_sets;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -101,7 +100,7 @@ async fn connect(address: SocketAddr) -> Result<(), String> {
     }
 }
 
-fn problem(code: &str, host: &str, text: String, advice: String) -> Problem {
+pub(crate) fn problem(code: &str, host: &str, text: String, advice: String) -> Problem {
     Problem {
         code: code.to_owned(),
         host: host.to_owned(),

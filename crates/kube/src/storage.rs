@@ -52,7 +52,6 @@ pub async fn claims_on(api: &Api, node: &str) -> Result<Vec<String>, ApiError> {
 pub async fn advisories(
     api: &Api,
     spec: &ClusterSpec,
-    level: u32,
     nodes: &[Node],
 ) -> Result<Vec<Problem>, ApiError> {
     let claims: Vec<Value> = api.list("/api/v1/persistentvolumeclaims").await?;
@@ -65,7 +64,7 @@ pub async fn advisories(
     let advice = if spec.addons.has_local_storage() {
         other.to_owned()
     } else {
-        let add = how_to_add("localStorage", level);
+        let add = how_to_add("localStorage");
         format!("for volumes on the nodes' disks, {add}; otherwise {other}")
     };
     let pending = claims.iter().filter_map(|claim| {

@@ -358,34 +358,7 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
         format!("{which} read spec.addons.kubelet only when they join; on existing ones run `kubeadm upgrade node phase kubelet-config` and restart the kubelet")
     });
     let dropped = dropped.map(|found| format!("{} ({})", found.text, found.code));
-    let enabled = |spec: &ValidSpec| {
-        let addons = &spec.addons;
-        [
-            addons.coredns.as_ref().is_some_and(|addon| addon.enabled),
-            addons.has_local_storage(),
-            addons.has_network_policy(),
-            addons
-                .metrics_server
-                .as_ref()
-                .is_some_and(|addon| addon.enabled),
-            addons
-                .kube_proxy
-                .as_ref()
-                .is_some_and(|addon| addon.enabled),
-        ]
-    };
-    let turned_off = enabled(present)
-        .into_iter()
-        .zip(enabled(next))
-        .any(|(before, after)| before && !after);
-    let deleted = turned_off.then(|| {
-        "an add-on is turned off: the objects that khactl created for it are deleted".to_owned()
-    });
-    let policies = match [present, next].map(|spec| spec.addons.has_network_policy()) {
-        [false, true] => Some("every existing NetworkPolicy takes effect".to_owned()),
-        [true, false] => Some("NetworkPolicies are no longer enforced".to_owned()),
-        _ => None,
-    };
+    let addons = khactl_kube::builtin::change_notes(present, next);
     let sans = |spec: &ValidSpec| spec.control_plane.api_server.extra_sans.clone();
     let mut removed = sans(present);
     removed.retain(|name| !sans(next).contains(name));
@@ -400,11 +373,11 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
         "with anonymous-auth=false, kubeadm nodes join with `kubeadm join --discovery-file`, and the health checks of an external load balancer \
          need a client certificate or must use TCP".to_owned()
     });
-    [
-        dropped, moved, kubelet, deleted, policies, removed, anonymous,
-    ]
-    .into_iter()
-    .flatten()
+    [dropped, moved, kubelet]
+        .into_iter()
+        .chain(addons.into_iter().map(|note| Some(note.to_owned())))
+        .chain([removed, anonymous])
+        .flatten()
 }
 
 fn unused_weights(next: &ValidSpec) -> Option<String> {

@@ -60,7 +60,7 @@ pub(crate) async fn create(
         .ok_or_else(|| missing_from_state("kubernetes"))?
         .pin
         .to_hex();
-    let stored = builtin::store(&member.cluster, actor, KUBEADM, &spec, 0).await;
+    let stored = builtin::store_kubeadm(&member.cluster, actor, &spec).await;
     stored.map_err(|r| r.with_context(CREATE))?;
     let objects = await_objects(member).await?;
     // The leader's loop may lag behind a rotation that has just ended.

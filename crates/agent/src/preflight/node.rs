@@ -46,11 +46,10 @@ pub(super) async fn findings(agent: &Agent, spec: &ValidSpec, witness: bool) -> 
 /// Only a warning, because the nodes may reach a registry although their bundle has images.
 async fn policy_image(spec: &ValidSpec) -> Option<Finding> {
     let found = Found::of(spec).await;
-    let is_left_out = |images: &Vec<&str>| network_policy::is_left_out(spec, images);
-    found.images().iter().any(is_left_out).then(|| {
+    let unbundled = |images: &Vec<&str>| network_policy::unbundled_image(spec, images);
+    found.images().iter().find_map(unbundled).map(|image| {
         let text = format!(
-            "the node bundle has images of add-ons, but not {}, which enforces NetworkPolicies",
-            network_policy::image(spec)
+            "the node bundle has images of add-ons, but not {image}, which enforces NetworkPolicies"
         );
         let advice = "unless the nodes can pull it, create the node bundle with every image of \
             `khactl bundle images`; to do without NetworkPolicies, pass --no-network-policy to \

@@ -1,18 +1,16 @@
 //! `khactl check`: tries what applications need, in a temporary namespace.
 //!
-//! A check is a function from a [`Session`] to an [`Outcome`]. To add one, call it in [`try_all`], and add its name to [`CHECKS`]. What it
-//! creates in the session's namespace is deleted with that.
+//! A check is a function from a [`Session`] to an [`Outcome`]. What it creates in the session's
+//! namespace is deleted with that. An add-on declares its own check. To add another, call it in
+//! [`try_all`], and add its name to [`CHECKS`].
 
 mod api_servers;
+mod cluster;
 pub(super) mod failover;
 mod from_hosts;
 mod kubelet;
-mod metrics;
 mod pods;
-mod policy;
 mod report;
-mod session;
-mod storage;
 mod traffic;
 mod uplink;
 
@@ -21,17 +19,18 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use khactl_errors::{chain, codes};
+use khactl_kube::builtin::ADDONS;
+use khactl_kube::check::{Fault, Outcome, Session};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 pub(super) use self::pods::default_image;
-use self::report::{Fault, Outcome, Report};
-use self::session::{Cluster, Session};
+use self::report::Report;
 use crate::connection::Agent;
 use crate::failure::{self, Failure};
 use crate::output::Output;
 
 const CONTEXT: &str = "check the cluster";
-/// Every report has these. Those that a run does not reach are shown as skipped.
+/// Every report has these, and then those of the add-ons.
 const CHECKS: &[&str] = &[
     "api",
     "pods",
@@ -43,10 +42,6 @@ const CHECKS: &[&str] = &[
     "node-port",
     "host-service",
     "api-to-pod",
-    "dns",
-    "metrics",
-    "policy",
-    "storage",
 ];
 /// The lifetime of a run's certificate and namespace grows with its timeout.
 const TIMEOUT_MAX: Duration = Duration::from_hours(1);
@@ -79,16 +74,18 @@ pub(super) async fn run(
     if args.timeout > TIMEOUT_MAX {
         return Err(failure::usage("--timeout can be at most 1h"));
     }
-    let cluster = Box::pin(Cluster::read(agent, kubeconfig, args.timeout)).await?;
+    let cluster = Box::pin(cluster::read(agent, kubeconfig, args.timeout)).await?;
     let mut report = Report::new(output);
     // From here on, a signal cannot end the process between the namespace's creation and its deletion.
     let mut signals = Signals::catch()?;
     let entrance = api_servers::entrance(&cluster);
-    let session = match Box::pin(Session::open(cluster, args)).await {
+    let image = args.image.clone();
+    let image = image.unwrap_or_else(|| default_image(cluster.spec.as_ref()));
+    let session = match Box::pin(Session::open(cluster, image, args.timeout)).await {
         Ok(session) => session,
         Err(error) => {
             report.add("api", api_servers::fault(&entrance, &error).into());
-            report.skip_missing(CHECKS, "the check has no namespace");
+            report.skip_missing(&names(), "the check has no namespace");
             return report.finish();
         }
     };
@@ -100,7 +97,7 @@ pub(super) async fn run(
         let advice = "run `khactl check` again";
         let fault = Fault::new(codes::CHECK_INTERRUPTED, "a signal ended the run", advice);
         report.add("interrupted", fault.into());
-        report.skip_missing(CHECKS, "the run was interrupted");
+        report.skip_missing(&names(), "the run was interrupted");
     }
     let cleanup: Outcome = tokio::select! {
         outcome = Box::pin(session.close()) => outcome,
@@ -118,7 +115,7 @@ async fn try_all(session: &Session, report: &mut Report) {
     let (pods, outcome) = pods::start(session).await;
     report.add("pods", outcome);
     if pods.is_empty() {
-        report.skip_missing(CHECKS, "no Pod runs");
+        report.skip_missing(&names(), "no Pod runs");
         return;
     }
     let (logs, (clients, exec)) =
@@ -126,7 +123,7 @@ async fn try_all(session: &Session, report: &mut Report) {
     report.add("logs", logs);
     report.add("exec", exec);
     if clients.is_empty() {
-        report.skip_missing(CHECKS, "exec works in no Pod");
+        report.skip_missing(&names(), "exec works in no Pod");
         return;
     }
     let network = traffic::network(session, &clients, &pods);
@@ -147,16 +144,17 @@ async fn try_all(session: &Session, report: &mut Report) {
     report
         .after(&["api", "network"], "api-to-pod", from_api)
         .await;
-    let dns = traffic::dns(session, &clients);
-    report.after(&["network", "service"], "dns", dns).await;
-    let metrics = metrics::check(session, &pods);
-    report.after(&["exec", "network"], "metrics", metrics).await;
-    let policy = Box::pin(policy::check(session, &clients));
-    report.after(&["network"], "policy", policy).await;
-    let storage = Box::pin(storage::check(session, &clients));
-    report
-        .after(&["network", "service"], "storage", storage)
-        .await;
+    for check in ADDONS.iter().filter_map(|addon| addon.check.as_ref()) {
+        let run = (check.run)(session, &pods, &clients);
+        report.after(check.needs, check.name, run).await;
+    }
+}
+
+/// The names of all checks. Those that a run does not reach are shown as skipped.
+fn names() -> Vec<&'static str> {
+    let checks = ADDONS.iter().filter_map(|addon| addon.check.as_ref());
+    let own = CHECKS.iter().copied();
+    own.chain(checks.map(|check| check.name)).collect()
 }
 
 /// Ctrl-C, a termination and a closed terminal.

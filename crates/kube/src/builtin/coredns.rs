@@ -1,119 +1,96 @@
 //! CoreDNS behind the `kube-dns` Service.
 
-use khactl_model::spec::{ClusterSpec, CorednsSpec, IMAGE_REPOSITORY, KubernetesVersion};
+mod check;
+
+use khactl_model::spec::ClusterSpec;
 use serde_json::{Value, json};
 
-use super::{
-    CONFIG_HASH, Inputs, SYSTEM, binding, config_map, customize, hash, object, role,
-    service_account, since,
+use super::objects::{SYSTEM, account, config_map, grant, object, rule, service_account};
+use super::workload::{mirrored, rolling, spread, template, workload};
+use super::{Addon, Check, Draft};
+
+pub(super) static ADDON: Addon = Addon {
+    field: "coredns",
+    set: "khactl-coredns",
+    image: |inputs, version| {
+        let image = format!(
+            "{NAME}:{}",
+            inputs.spec.addons.coredns.as_ref()?.tag(version)
+        );
+        Some(mirrored(inputs.spec, "registry.k8s.io/coredns", &image))
+    },
+    objects,
+    counts_nodes: true,
+    check: Some(Check {
+        name: "dns",
+        needs: &["network", "service"],
+        run: |session, _, clients| Box::pin(check::dns(session, clients)),
+    }),
+    ..Addon::PLAIN
 };
 
 const NAME: &str = "coredns";
-/// A label that differs between two versions of the Pod template.
-const TEMPLATE: &str = "khactl.io/template";
+const APP: &str = "kube-dns";
+const PORTS: [(&str, u16, &str); 3] = [
+    ("dns", 53, "UDP"),
+    ("dns-tcp", 53, "TCP"),
+    ("metrics", 9153, "TCP"),
+];
 
-pub(super) fn objects(
-    inputs: &Inputs<'_>,
-    addon: &CorednsSpec,
-    version: KubernetesVersion,
-) -> Vec<Value> {
-    let spec = inputs.spec;
-    let data = json!({"Corefile": addon.corefile.clone().unwrap_or_else(|| corefile(spec))});
-    let image = addon
-        .image
-        .clone()
-        .unwrap_or_else(|| image(spec, addon.tag(version)));
-    let labels = json!({"k8s-app": "kube-dns"});
-    let mut template = json!({
-        "metadata": {"labels": labels, "annotations": {CONFIG_HASH: hash(&data)}},
-        "spec": pod(&image),
-    });
-    customize(
-        &mut template["spec"],
-        addon.resources.as_ref(),
-        addon.tolerations.as_deref(),
-        &addon.node_selector,
-    );
-    // With one node a budget would block its drain. The second node changes the template, and the rollout spreads the Pods.
-    let several = inputs.nodes >= 2;
-    if several {
-        spread(&mut template);
-    }
-    let deployment = json!({
-        "metadata": {"labels": labels},
-        "spec": {
-            "replicas": addon.replicas,
-            "selector": {"matchLabels": labels},
-            "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}},
-            "template": template,
-        },
-    });
-    let unavailable = if several { json!(1) } else { json!("100%") };
-    let mut budget =
-        json!({"spec": {"selector": {"matchLabels": labels}, "maxUnavailable": unavailable}});
-    if since(version, 27) {
+fn objects(draft: &Draft<'_>) -> Option<Vec<Value>> {
+    let (spec, nodes) = (draft.inputs.spec, draft.inputs.nodes);
+    let addon = spec.addons.coredns.as_ref()?;
+    let corefile = addon.corefile.clone();
+    let data = json!({"Corefile": corefile.unwrap_or_else(|| default_corefile(draft))});
+    let template = pod_template(draft, &data, nodes);
+    // With one node, a budget would block its drain.
+    let unavailable = if nodes >= 2 { json!(1) } else { json!("100%") };
+    let selector = json!({"matchLabels": {"k8s-app": APP}});
+    let mut budget = json!({"spec": {"selector": selector, "maxUnavailable": unavailable}});
+    if draft.version.minor >= 27 {
         budget["spec"]["unhealthyPodEvictionPolicy"] = "AlwaysAllow".into();
     }
-    let policy = if since(version, 21) {
-        "policy/v1"
-    } else {
-        "policy/v1beta1"
+    let policy = match draft.version.minor {
+        21.. => "policy/v1",
+        _ => "policy/v1beta1",
     };
-    let rules = json!([
-        {"apiGroups": [""], "resources": ["endpoints", "services", "pods", "namespaces"], "verbs": ["list", "watch"]},
-        {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": ["list", "watch"]},
-    ]);
-    vec![
-        object("v1", "ServiceAccount", SYSTEM, NAME, json!({})),
-        role("", "system:coredns", &rules),
-        binding(
-            "",
-            "system:coredns",
-            "system:coredns",
-            &[service_account(NAME)],
-        ),
+    let watch = &["list", "watch"];
+    let rules = [
+        rule("", &["endpoints", "services", "pods", "namespaces"], watch),
+        rule("discovery.k8s.io", &["endpointslices"], watch),
+    ];
+    let [role, binding] = grant("", "system:coredns", &rules, &[account(NAME)]);
+    Some(vec![
+        service_account(NAME),
+        role,
+        binding,
         config_map(SYSTEM, NAME, &data),
-        object("v1", "Service", SYSTEM, "kube-dns", service(spec)),
-        object("apps/v1", "Deployment", SYSTEM, NAME, deployment),
+        object("v1", "Service", SYSTEM, APP, service(spec)),
+        workload("Deployment", NAME, template, rolling(addon.replicas)),
         object(policy, "PodDisruptionBudget", SYSTEM, NAME, budget),
-    ]
+    ])
 }
 
-/// A preference, so that it never blocks scheduling. It counts only Pods of the same template: the old Pods of a rollout would
-/// push all new ones onto the other node.
-pub(super) fn spread(template: &mut Value) {
-    let app = template["metadata"]["labels"]["k8s-app"].clone();
-    let revision = hash(template);
-    template["metadata"]["labels"][TEMPLATE] = revision.as_str().into();
-    template["spec"]["topologySpreadConstraints"] = json!([{
-        "maxSkew": 1,
-        "topologyKey": "kubernetes.io/hostname",
-        "whenUnsatisfiable": "ScheduleAnyway",
-        "labelSelector": {"matchLabels": {"k8s-app": app, TEMPLATE: revision}},
-    }]);
-}
-
-/// As in kubeadm, a mirror holds the image without the extra `coredns/`.
-fn image(spec: &ClusterSpec, tag: &str) -> String {
-    match spec.addons.repository() {
-        IMAGE_REPOSITORY => format!("{IMAGE_REPOSITORY}/coredns/coredns:{tag}"),
-        mirror => format!("{mirror}/coredns:{tag}"),
+/// The cluster's records live for a second, so that a headless Service soon drops a lost Pod. The
+/// cache's last argument lifts its minimum of five seconds. Its `disable` option would need
+/// CoreDNS 1.9.4, and the version of a custom image is unknown.
+///
+/// A stored set with the default of releases up to 0.4.0 keeps it until its Pods restart anyway.
+fn default_corefile(draft: &Draft<'_>) -> String {
+    let former = corefile(draft.inputs.spec, 30, "");
+    let mut stored = draft.inputs.stored.iter();
+    let stored = stored.find_map(|object| object.pointer("/spec/template"));
+    // The template has the Corefile's hash, and differs from the second Node on.
+    let data = json!({"Corefile": former});
+    let is_stored = |nodes| stored == Some(&pod_template(draft, &data, nodes));
+    if is_stored(0) || is_stored(2) {
+        return former;
     }
-}
-
-/// The cluster's records live for a second, so that a headless Service soon drops a lost Pod. The cache's last argument lifts its
-/// minimum of five seconds. Its `disable` option would need CoreDNS 1.9.4, and the version of a custom image is unknown.
-fn corefile(spec: &ClusterSpec) -> String {
     let limits = " {\n        success 9984 30 1\n        denial 9984 30 1\n    }";
-    corefile_with(spec, 1, limits)
+    corefile(draft.inputs.spec, 1, limits)
 }
 
-/// The default up to 0.4.0.
-pub(super) fn former_corefile(spec: &ClusterSpec) -> String {
-    corefile_with(spec, 30, "")
-}
-
-fn corefile_with(spec: &ClusterSpec, ttl_s: u8, cache_limits: &str) -> String {
+pub(super) fn corefile(spec: &ClusterSpec, ttl_s: u8, cache_limits: &str) -> String {
     let domain = &spec.network.cluster_domain;
     format!(
         ".:53 {{
@@ -140,57 +117,43 @@ fn corefile_with(spec: &ClusterSpec, ttl_s: u8, cache_limits: &str) -> String {
     )
 }
 
-const PORTS: [(&str, u16, &str); 3] = [
-    ("dns", 53, "UDP"),
-    ("dns-tcp", 53, "TCP"),
-    ("metrics", 9153, "TCP"),
-];
-
 fn service(spec: &ClusterSpec) -> Value {
-    let ports = PORTS.map(|(name, port, protocol)| json!({"name": name, "port": port, "targetPort": port, "protocol": protocol}));
+    let ports = PORTS.map(|(name, port, protocol)| {
+        json!({"name": name, "port": port, "targetPort": port, "protocol": protocol})
+    });
+    let labels = json!({
+        "k8s-app": APP, "kubernetes.io/cluster-service": "true", "kubernetes.io/name": "CoreDNS",
+    });
+    let annotations = json!({"prometheus.io/port": "9153", "prometheus.io/scrape": "true"});
     json!({
-        "metadata": {
-            "labels": {"k8s-app": "kube-dns", "kubernetes.io/cluster-service": "true", "kubernetes.io/name": "CoreDNS"},
-            "annotations": {"prometheus.io/port": "9153", "prometheus.io/scrape": "true"},
-        },
-        "spec": {"clusterIP": spec.dns_address(), "selector": {"k8s-app": "kube-dns"}, "ports": ports},
+        "metadata": {"labels": labels, "annotations": annotations},
+        "spec": {"clusterIP": spec.dns_address(), "selector": {"k8s-app": APP}, "ports": ports},
     })
 }
 
-fn pod(image: &str) -> Value {
+fn pod_template(draft: &Draft<'_>, data: &Value, nodes: usize) -> Value {
     let ports = PORTS.map(
         |(name, port, protocol)| json!({"name": name, "containerPort": port, "protocol": protocol}),
     );
-    json!({
-        "priorityClassName": "system-cluster-critical",
-        "serviceAccountName": NAME,
-        "dnsPolicy": "Default",
-        "nodeSelector": {"kubernetes.io/os": "linux"},
-        "tolerations": [
-            {"key": "CriticalAddonsOnly", "operator": "Exists"},
-            {"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"},
-        ],
-        "containers": [{
-            "name": NAME,
-            "image": image,
-            "imagePullPolicy": "IfNotPresent",
-            "args": ["-conf", "/etc/coredns/Corefile"],
-            "ports": ports,
-            "resources": {"limits": {"memory": "170Mi"}, "requests": {"cpu": "100m", "memory": "70Mi"}},
-            "livenessProbe": {
-                "httpGet": {"path": "/health", "port": 8080},
-                "initialDelaySeconds": 60,
-                "timeoutSeconds": 5,
-                "failureThreshold": 5,
-            },
-            "readinessProbe": {"httpGet": {"path": "/ready", "port": 8181}, "periodSeconds": 2, "timeoutSeconds": 2, "failureThreshold": 5},
-            "securityContext": {
-                "allowPrivilegeEscalation": false,
-                "capabilities": {"add": ["NET_BIND_SERVICE"], "drop": ["ALL"]},
-                "readOnlyRootFilesystem": true,
-            },
-            "volumeMounts": [{"name": "config-volume", "mountPath": "/etc/coredns", "readOnly": true}],
-        }],
-        "volumes": [{"name": "config-volume", "configMap": {"name": NAME, "items": [{"key": "Corefile", "path": "Corefile"}]}}],
-    })
+    let container = json!({
+        "name": NAME,
+        "args": ["-conf", "/etc/coredns/Corefile"],
+        "ports": ports,
+        "resources": {"limits": {"memory": "170Mi"}, "requests": {"cpu": "100m", "memory": "70Mi"}},
+        "livenessProbe": {
+            "httpGet": {"path": "/health", "port": 8080},
+            "initialDelaySeconds": 60, "timeoutSeconds": 5, "failureThreshold": 5,
+        },
+        "readinessProbe": {
+            "httpGet": {"path": "/ready", "port": 8181},
+            "periodSeconds": 2, "timeoutSeconds": 2, "failureThreshold": 5,
+        },
+        "securityContext": {"capabilities": {"add": ["NET_BIND_SERVICE"]}},
+        "volumeMounts": [{"name": "config-volume", "mountPath": "/etc/coredns", "readOnly": true}],
+    });
+    let mut pod = draft.pod(NAME, container);
+    let source = json!({"name": NAME, "items": [{"key": "Corefile", "path": "Corefile"}]});
+    pod["volumes"] = json!([{"name": "config-volume", "configMap": source}]);
+    pod["dnsPolicy"] = "Default".into();
+    spread(template(APP, &pod, Some(data)), nodes)
 }

@@ -14,7 +14,8 @@ use khactl_model::spec::{ClusterSpec, KubernetesVersion};
 use khactl_model::status::Problem;
 use serde_json::Value;
 
-use super::{COREDNS, KUBE_PROXY, KUBEADM, SYSTEM};
+use super::objects::SYSTEM;
+use super::{KUBEADM, coredns, kube_proxy};
 use crate::manifest::{single_document, to_yaml};
 use crate::reconcile::SET;
 use crate::{Api, ApiError};
@@ -87,10 +88,12 @@ pub async fn unmoved_addons(
     to: KubernetesVersion,
 ) -> Result<Vec<String>, ApiError> {
     let mut warnings = Vec::new();
-    for (resource, name, set, field) in [
-        ("daemonsets", "kube-proxy", KUBE_PROXY, "kubeProxy"),
-        ("deployments", "coredns", COREDNS, "coredns"),
+    // These are the add-ons that kubeadm installs.
+    for (resource, name, addon) in [
+        ("daemonsets", "kube-proxy", &kube_proxy::ADDON),
+        ("deployments", "coredns", &coredns::ADDON),
     ] {
+        let (set, field) = (addon.set, addon.field);
         let path = format!("/apis/apps/v1/namespaces/{SYSTEM}/{resource}/{name}");
         let Some(object) = api.find::<Value>(&path).await? else {
             continue;
@@ -105,7 +108,7 @@ pub async fn unmoved_addons(
             Some(_) => continue,
         };
         let skew = image_version(&object)
-            .filter(|version| set == KUBE_PROXY && is_too_old(*version, to))
+            .filter(|version| name == "kube-proxy" && is_too_old(*version, to))
             .map(|version| format!(", and Kubernetes {to} does not support its version {version}"))
             .unwrap_or_default();
         warnings.push(format!(

@@ -1,72 +1,87 @@
 //! kube-proxy on every node.
 
 use khactl_model::component::HTTP2_CHECKS;
-use khactl_model::spec::{ClusterSpec, KubeProxySpec, KubernetesVersion};
-use serde_json::{Value, json};
+use khactl_model::spec::{ClusterSpec, IMAGE_REPOSITORY};
+use serde_json::{Map, Value, json};
 
-use super::{
-    CONFIG_HASH, SYSTEM, binding, config_map, customize, group, hash, merge, object, readers,
-    service_account, yaml,
+use super::objects::{
+    SYSTEM, account, binding, config_map, group, merge, readers, service_account, yaml,
 };
+use super::workload::{mirrored, template, workload};
+use super::{Addon, Draft};
 use crate::token::GROUP;
+
+pub(super) static ADDON: Addon = Addon {
+    field: "kubeProxy",
+    set: "khactl-kube-proxy",
+    image: |inputs, version| {
+        let image = format!("{NAME}:{version}");
+        Some(mirrored(inputs.spec, IMAGE_REPOSITORY, &image))
+    },
+    objects,
+    ..Addon::PLAIN
+};
 
 const NAME: &str = "kube-proxy";
 const DIRECTORY: &str = "/var/lib/kube-proxy";
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// The mode on Linux if the configuration names none. Kubernetes is going to change that default.
+const MODE: &str = "iptables";
 
-pub(super) fn objects(
-    spec: &ClusterSpec,
-    addon: &KubeProxySpec,
-    version: KubernetesVersion,
-) -> Vec<Value> {
-    let data = json!({"config.conf": config(spec, addon), "kubeconfig.conf": kubeconfig(spec)});
-    let default_image = || format!("{}/kube-proxy:{version}", spec.addons.repository());
-    let mut pod = pod(&addon.image.clone().unwrap_or_else(default_image));
-    if spec.has_api_keepalive()
-        && let Some(env) = pod["containers"][0]["env"].as_array_mut()
-    {
-        env.extend(HTTP2_CHECKS.map(|(name, value)| json!({"name": name, "value": value})));
+/// Names the mode if the spec leaves it open. A stored set without one gets it only when its Pods
+/// restart anyway.
+fn objects(draft: &Draft<'_>) -> Option<Vec<Value>> {
+    let mut settings = draft.inputs.spec.addons.kube_proxy.as_ref()?.config.clone();
+    let mut own = of_pods(draft, &settings);
+    // A user's set may declare one of the two objects, which the stored set then lacks.
+    let is_kept = |it: &Value| own.contains(it) || own.iter().all(|new| new["kind"] != it["kind"]);
+    let is_stored = !draft.inputs.stored.is_empty() && draft.inputs.stored.iter().all(is_kept);
+    if !is_stored && settings.get("mode").is_none_or(|mode| mode == "") {
+        settings.insert("mode".to_owned(), MODE.into());
+        own = of_pods(draft, &settings);
     }
-    customize(
-        &mut pod,
-        addon.resources.as_ref(),
-        addon.tolerations.as_deref(),
-        &addon.node_selector,
-    );
-    if addon.tolerations.is_some()
-        && let Some(tolerations) = pod["tolerations"].as_array_mut()
-    {
-        // A new node is not ready until its network plug-in runs, which usually needs kube-proxy to reach the API.
-        tolerations.push(json!({"key": "node.kubernetes.io/not-ready", "operator": "Exists"}));
-    }
-    let labels = json!({"k8s-app": NAME});
-    let daemon_set = json!({
-        "metadata": {"labels": labels},
-        "spec": {
-            "selector": {"matchLabels": labels},
-            "updateStrategy": {"type": "RollingUpdate"},
-            "template": {
-                "metadata": {"labels": labels, "annotations": {CONFIG_HASH: hash(&data)}},
-                "spec": pod,
-            },
-        },
-    });
-    let mut objects = vec![
-        object("v1", "ServiceAccount", SYSTEM, NAME, json!({})),
-        binding(
-            "",
-            "kubeadm:node-proxier",
-            "system:node-proxier",
-            &[service_account(NAME)],
-        ),
-        config_map(SYSTEM, NAME, &data),
-        object("apps/v1", "DaemonSet", SYSTEM, NAME, daemon_set),
-    ];
-    objects.extend(readers(SYSTEM, NAME, NAME, &[group(GROUP)]));
-    objects
+    let role = "system:node-proxier";
+    let binding = binding("", "kubeadm:node-proxier", role, &[account(NAME)]);
+    let readers = readers(SYSTEM, NAME, NAME, &[group(GROUP)]);
+    Some([[service_account(NAME), binding], own, readers].concat())
 }
 
-fn config(spec: &ClusterSpec, addon: &KubeProxySpec) -> String {
+/// The ConfigMap and the DaemonSet.
+fn of_pods(draft: &Draft<'_>, settings: &Map<String, Value>) -> [Value; 2] {
+    let spec = draft.inputs.spec;
+    let data = json!({"config.conf": config(spec, settings), "kubeconfig.conf": kubeconfig(spec)});
+    let config = format!("--config={DIRECTORY}/config.conf");
+    let command = [
+        "/usr/local/bin/kube-proxy",
+        &config,
+        "--hostname-override=$(NODE_NAME)",
+    ];
+    let mut pod = draft.firewall_pod(NAME, json!({"name": NAME, "command": command}));
+    list(&mut pod["volumes"]).insert(0, json!({"name": NAME, "configMap": {"name": NAME}}));
+    let container = &mut pod["containers"][0];
+    list(&mut container["volumeMounts"]).insert(0, json!({"name": NAME, "mountPath": DIRECTORY}));
+    if spec.has_api_keepalive() {
+        let checks = HTTP2_CHECKS.map(|(name, value)| json!({"name": name, "value": value}));
+        list(&mut container["env"]).extend(checks);
+    }
+    if draft.section.get("tolerations").is_some() {
+        // A new node is not ready until its network plug-in runs, which usually needs kube-proxy.
+        let not_ready = json!({"key": "node.kubernetes.io/not-ready", "operator": "Exists"});
+        list(&mut pod["tolerations"]).push(not_ready);
+    }
+    let template = template(NAME, &pod, Some(&data));
+    let fields = json!({"updateStrategy": {"type": "RollingUpdate"}});
+    [
+        config_map(SYSTEM, NAME, &data),
+        workload("DaemonSet", NAME, template, fields),
+    ]
+}
+
+fn list(field: &mut Value) -> &mut Vec<Value> {
+    field.as_array_mut().expect("a firewall Pod has this list")
+}
+
+fn config(spec: &ClusterSpec, settings: &Map<String, Value>) -> String {
     let pods = spec.effective_pod_cidr();
     let mut config = json!({
         "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
@@ -75,7 +90,7 @@ fn config(spec: &ClusterSpec, addon: &KubeProxySpec) -> String {
         "clientConnection": {"kubeconfig": format!("{DIRECTORY}/kubeconfig.conf")},
         "clusterCIDR": pods,
     });
-    merge(&mut config, &addon.config);
+    merge(&mut config, settings);
     yaml(config)
 }
 
@@ -92,36 +107,4 @@ fn kubeconfig(spec: &ClusterSpec) -> String {
         "contexts": [{"name": "default", "context": {"cluster": "default", "user": "default"}}],
         "current-context": "default",
     }))
-}
-
-fn pod(image: &str) -> Value {
-    json!({
-        "priorityClassName": "system-node-critical",
-        "serviceAccountName": NAME,
-        "hostNetwork": true,
-        "nodeSelector": {"kubernetes.io/os": "linux"},
-        "tolerations": [{"operator": "Exists"}],
-        "containers": [{
-            "name": NAME,
-            "image": image,
-            "imagePullPolicy": "IfNotPresent",
-            "command": [
-                "/usr/local/bin/kube-proxy",
-                format!("--config={DIRECTORY}/config.conf"),
-                "--hostname-override=$(NODE_NAME)",
-            ],
-            "env": [{"name": "NODE_NAME", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}}}],
-            "securityContext": {"privileged": true},
-            "volumeMounts": [
-                {"name": NAME, "mountPath": DIRECTORY},
-                {"name": "xtables-lock", "mountPath": "/run/xtables.lock"},
-                {"name": "lib-modules", "mountPath": "/lib/modules", "readOnly": true},
-            ],
-        }],
-        "volumes": [
-            {"name": NAME, "configMap": {"name": NAME}},
-            {"name": "xtables-lock", "hostPath": {"path": "/run/xtables.lock", "type": "FileOrCreate"}},
-            {"name": "lib-modules", "hostPath": {"path": "/lib/modules"}},
-        ],
-    })
 }

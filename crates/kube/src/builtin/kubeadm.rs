@@ -1,4 +1,5 @@
-//! What a stock `kubeadm join` reads, and the permissions with which kubelets get and renew their client certificates.
+//! What a stock `kubeadm join` reads, and the permissions with which kubelets get and renew their
+//! client certificates.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,16 +7,21 @@ use khactl_model::releases::Minor;
 use khactl_model::spec::{ClusterSpec, KubernetesVersion};
 use serde_json::{Value, json};
 
-use super::{Inputs, RBAC, SYSTEM, binding, config_map, group, merge, readers, role, since, yaml};
+use super::objects::{RBAC, SYSTEM, binding, config_map, group, merge, readers, role, rule, yaml};
 use crate::token::GROUP;
 
+/// The name of the set. The first worker token creates it.
+pub const KUBEADM: &str = "khactl-kubeadm";
 /// The name of the Role and the RoleBinding that let anonymous users read `cluster-info`.
 pub const ANONYMOUS_RULE: &str = "kubeadm:bootstrap-signer-clusterinfo";
 const CSR_ROLES: &str = "system:certificates.k8s.io:certificatesigningrequests";
 
-pub(super) fn objects(inputs: &Inputs<'_>, version: KubernetesVersion) -> Vec<Value> {
-    let spec = inputs.spec;
-    let kubelet_name = if since(version, 24) {
+/// The objects of [`KUBEADM`]. `ca_pem` is the certificate of the Kubernetes CA.
+pub fn kubeadm_objects(spec: &ClusterSpec, ca_pem: &str) -> Vec<Value> {
+    let Some(version) = spec.control_plane.kubernetes_version else {
+        return Vec::new();
+    };
+    let kubelet_name = if version.minor >= 24 {
         "kubelet-config".to_owned()
     } else {
         format!("kubelet-config-{}.{}", version.major, version.minor)
@@ -24,12 +30,12 @@ pub(super) fn objects(inputs: &Inputs<'_>, version: KubernetesVersion) -> Vec<Va
     let nodes = [group("system:nodes")];
     let both = [group(GROUP), group("system:nodes")];
     let anonymous = [json!({"apiGroup": RBAC, "kind": "User", "name": "system:anonymous"})];
-    let get_nodes = json!([{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]}]);
+    let get_nodes = [rule("", &["nodes"], &["get"])];
     let mut objects = vec![
         config_map(
             "kube-public",
             "cluster-info",
-            &json!({"kubeconfig": cluster_info(inputs)}),
+            &json!({"kubeconfig": cluster_info(spec, ca_pem)}),
         ),
         configuration(spec, version),
         config_map(SYSTEM, &kubelet_name, &json!({"kubelet": kubelet(spec)})),
@@ -80,13 +86,13 @@ pub(super) fn configuration(spec: &ClusterSpec, version: KubernetesVersion) -> V
     config_map(SYSTEM, "kubeadm-config", &data)
 }
 
-fn cluster_info(inputs: &Inputs<'_>) -> String {
+fn cluster_info(spec: &ClusterSpec, ca_pem: &str) -> String {
     yaml(json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{"name": "", "cluster": {
-            "server": format!("https://{}", inputs.spec.api_endpoint()),
-            "certificate-authority-data": STANDARD.encode(inputs.ca_pem),
+            "server": format!("https://{}", spec.api_endpoint()),
+            "certificate-authority-data": STANDARD.encode(ca_pem),
         }}],
     }))
 }

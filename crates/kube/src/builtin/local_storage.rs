@@ -1,100 +1,110 @@
-//! local-path-provisioner and its StorageClass. No name is upstream's, so an operator's own copy can run beside it.
+//! local-path-provisioner and its StorageClass. No name is upstream's, so an operator's own copy
+//! can run beside it.
+
+mod check;
 
 use khactl_model::nodes::trash;
-use khactl_model::spec::{ClusterSpec, LocalStorageSpec};
+use khactl_model::spec::ClusterSpec;
 use serde_json::{Value, json};
 
-use super::{
-    CONFIG_HASH, LOCAL_STORAGE as NAME, SYSTEM, binding, config_map, customize, hash, hub_image,
-    object, role, service_account,
+use super::objects::{
+    READ, SYSTEM, account, config_map, config_map_rule, grant, object, rule, service_account, yaml,
 };
-use crate::storage::{IS_DEFAULT, LOCAL_CLASS, LOCAL_PROVISIONER};
+use super::workload::{mirrored, template, workload};
+use super::{Addon, Check, Decision, Draft, Observer, Scope};
+use crate::storage::{self, IS_DEFAULT, LOCAL_CLASS, LOCAL_PROVISIONER};
 use crate::volumes::text;
+use crate::{Api, ApiError};
 
-pub(super) fn objects(spec: &ClusterSpec) -> Vec<Value> {
-    let Some(addon) = spec
-        .addons
-        .local_storage
-        .as_ref()
-        .filter(|addon| addon.enabled)
-    else {
-        return Vec::new();
-    };
-    let image = hub_image(
-        spec,
-        addon.image.as_deref(),
-        "rancher",
-        "local-path-provisioner:v0.0.37",
-    );
-    let mut pod = pod(&image);
-    customize(
-        &mut pod,
-        addon.resources.as_ref(),
-        addon.tolerations.as_deref(),
-        &addon.node_selector,
-    );
-    let mut data = config(&helper_image(spec, addon));
+pub(super) static ADDON: Addon = Addon {
+    field: "localStorage",
+    set: NAME,
+    image: |inputs, _| Some(mirrored(inputs.spec, "docker.io/rancher", RELEASE)),
+    objects,
+    helper_image,
+    observer: Some(Observer {
+        task: "list the StorageClasses",
+        run: |api, spec, _| Box::pin(observe(api, spec)),
+    }),
+    check: Some(Check {
+        name: "storage",
+        needs: &["network", "service"],
+        run: |session, _, clients| Box::pin(check::volume(session, clients)),
+    }),
+    ..Addon::PLAIN
+};
+
+/// The name of the set, and of its objects apart from the class.
+const NAME: &str = "khactl-local-storage";
+const RELEASE: &str = "local-path-provisioner:v0.0.37";
+
+/// The class leaves the default to any other class.
+async fn observe(api: &Api, spec: &ClusterSpec) -> Result<Decision, ApiError> {
+    let mut decision = Decision::default();
+    if ADDON.is_enabled(spec) && storage::has_other_default(&storage::classes(api).await?) {
+        decision.scope = Scope::Partial;
+    }
+    Ok(decision)
+}
+
+fn objects(draft: &Draft<'_>) -> Option<Vec<Value>> {
+    let spec = draft.inputs.spec;
+    let addon = spec.addons.local_storage.as_ref()?;
+    let mut data = config(&helper_image(spec)?);
     // Each helper Pod mounts the scripts anew, so the trash needs no restart of the provisioner.
-    let config_hash = hash(&data);
+    let template = template(NAME, &pod(draft), Some(&data));
     data["teardown"] = (move_to_trash() + text(&data["teardown"])).into();
-    let labels = json!({"k8s-app": NAME});
     // The provisioner has no leader election.
-    let deployment = json!({
-        "metadata": {"labels": labels},
-        "spec": {
-            "replicas": 1,
-            "strategy": {"type": "Recreate"},
-            "selector": {"matchLabels": labels},
-            "template": {"metadata": {"labels": labels, "annotations": {CONFIG_HASH: config_hash}}, "spec": pod},
-        },
-    });
-    // A hostPath volume whose directory is gone, as after a restore, would be created again, empty. A local one fails to mount.
+    let single = json!({"replicas": 1, "strategy": {"type": "Recreate"}});
+    let is_default = (addon.default_class && draft.inputs.scope == Scope::Full).to_string();
+    // A hostPath volume whose directory is gone, as after a restore, would be created again, empty.
+    // A local one fails to mount.
     let class = json!({
-        "metadata": {"annotations": {"defaultVolumeType": "local", IS_DEFAULT: addon.default_class.to_string()}},
+        "metadata": {"annotations": {"defaultVolumeType": "local", IS_DEFAULT: is_default}},
         "provisioner": LOCAL_PROVISIONER,
         "volumeBindingMode": "WaitForFirstConsumer",
         "reclaimPolicy": "Delete",
     });
     // It updates a claim to hand it back to the scheduler when the selected node is gone.
-    let cluster_rules = json!([
-        {"apiGroups": [""], "resources": ["nodes"], "verbs": ["get", "list", "watch"]},
-        {"apiGroups": [""], "resources": ["persistentvolumeclaims"], "verbs": ["get", "list", "watch", "update"]},
-        {"apiGroups": [""], "resources": ["persistentvolumes"], "verbs": ["get", "list", "watch", "create", "update", "patch", "delete"]},
-        {"apiGroups": [""], "resources": ["events"], "verbs": ["create", "patch"]},
-        {"apiGroups": ["storage.k8s.io"], "resources": ["storageclasses"], "verbs": ["get", "list", "watch"]},
-    ]);
-    let own_rules = json!([
-        {"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "create", "delete"]},
-        {"apiGroups": [""], "resources": ["pods/log"], "verbs": ["get"]},
-        {"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [NAME], "verbs": ["get"]},
-    ]);
-    let account = [service_account(NAME)];
-    vec![
-        object("v1", "ServiceAccount", SYSTEM, NAME, json!({})),
-        role("", NAME, &cluster_rules),
-        binding("", NAME, NAME, &account),
-        role(SYSTEM, NAME, &own_rules),
-        binding(SYSTEM, NAME, NAME, &account),
+    let write = ["create", "update", "patch", "delete"];
+    let cluster_rules = [
+        rule("", &["nodes"], READ),
+        rule(
+            "",
+            &["persistentvolumeclaims"],
+            &[READ, &["update"]].concat(),
+        ),
+        rule("", &["persistentvolumes"], &[READ, &write].concat()),
+        rule("", &["events"], &["create", "patch"]),
+        rule("storage.k8s.io", &["storageclasses"], READ),
+    ];
+    let own_rules = [
+        rule("", &["pods"], &["get", "create", "delete"]),
+        rule("", &["pods/log"], &["get"]),
+        config_map_rule(NAME),
+    ];
+    let mut objects = vec![service_account(NAME)];
+    objects.extend(grant("", NAME, &cluster_rules, &[account(NAME)]));
+    objects.extend(grant(SYSTEM, NAME, &own_rules, &[account(NAME)]));
+    objects.extend([
         config_map(SYSTEM, NAME, &data),
-        object("apps/v1", "Deployment", SYSTEM, NAME, deployment),
+        workload("Deployment", NAME, template, single),
         object("storage.k8s.io/v1", "StorageClass", "", LOCAL_CLASS, class),
-    ]
+    ]);
+    Some(objects)
 }
 
-pub(super) fn helper_image(spec: &ClusterSpec, addon: &LocalStorageSpec) -> String {
-    hub_image(
-        spec,
-        addon.helper_image.as_deref(),
-        "library",
-        "busybox:1.37.0",
-    )
+fn helper_image(spec: &ClusterSpec) -> Option<String> {
+    let own = spec.addons.local_storage.as_ref()?.helper_image.clone();
+    Some(own.unwrap_or_else(|| mirrored(spec, "docker.io/library", "busybox:1.37.0")))
 }
 
-/// The provisioner reads it from the API when it starts. A helper Pod runs one of the scripts on the volume's node.
+/// The provisioner reads it from the API when it starts. A helper Pod runs one of the scripts on
+/// the volume's node.
 fn config(image: &str) -> Value {
     let paths = json!({"nodePathMap": [{"node": "DEFAULT_PATH_FOR_NON_LISTED_NODES", "paths": [trash::VOLUMES]}]});
-    // The provisioner reads the log of the container with this name. SELinux gives a volume's files the categories of their Pod, so a
-    // confined helper could not delete them.
+    // The provisioner reads the log of the container with this name. SELinux gives a volume's files
+    // the categories of their Pod, so a confined helper could not delete them.
     let helper = json!({"spec": {
         "securityContext": {"seLinuxOptions": {"type": "spc_t"}},
         "priorityClassName": "system-node-critical",
@@ -105,7 +115,7 @@ fn config(image: &str) -> Value {
     // A Pod may run as any user, so only the parent directory can keep the host's users out.
     json!({
         "config.json": paths.to_string(),
-        "helperPod.yaml": super::yaml(object("v1", "Pod", "", "khactl-volume", helper)),
+        "helperPod.yaml": yaml(object("v1", "Pod", "", "khactl-volume", helper)),
         "setup": "chmod 0700 \"${VOL_DIR%/*}\" && mkdir -p -m 0777 \"${VOL_DIR:?}\"\n",
         "teardown": "rm -rf \"${VOL_DIR:?}\"\n",
     })
@@ -131,7 +141,7 @@ esac
     )
 }
 
-fn pod(image: &str) -> Value {
+fn pod(draft: &Draft<'_>) -> Value {
     let command = [
         "/usr/bin/local-path-provisioner",
         "start",
@@ -149,31 +159,25 @@ fn pod(image: &str) -> Value {
     ];
     let container = json!({
         "name": "provisioner",
-        "image": image,
-        "imagePullPolicy": "IfNotPresent",
         "command": command,
         "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}},
         "readinessProbe": {"httpGet": {"path": "/health", "port": 8080}, "timeoutSeconds": 5},
-        "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
     });
-    json!({
-        "priorityClassName": "system-cluster-critical",
-        "serviceAccountName": NAME,
-        "nodeSelector": {"kubernetes.io/os": "linux"},
-        "tolerations": [
-            {"key": "CriticalAddonsOnly", "operator": "Exists"},
-            {"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"},
-        ],
-        "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "runAsGroup": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
-        "terminationGracePeriodSeconds": 5,
-        "containers": [container],
-    })
+    let mut pod = draft.pod(NAME, container);
+    pod["securityContext"] = json!({
+        "runAsNonRoot": true, "runAsUser": 65534, "runAsGroup": 65534,
+        "seccompProfile": {"type": "RuntimeDefault"},
+    });
+    pod["terminationGracePeriodSeconds"] = 5.into();
+    pod
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::builtin::images;
+    use crate::builtin::tests::objects_of;
+    use crate::builtin::workload::CONFIG_HASH;
+    use crate::builtin::{Inputs, images};
     use crate::fixtures::spec;
 
     #[test]
@@ -203,7 +207,8 @@ mod tests {
     }
 
     fn objects_by_default() -> Vec<Value> {
-        objects(&spec("v1.34.3", "", "addons: {localStorage: {}}"))
+        let spec = spec("v1.34.3", "", "addons: {localStorage: {}}");
+        objects_of(&ADDON, Inputs::new(&spec))
     }
 
     #[test]
@@ -211,7 +216,7 @@ mod tests {
         let hash = &objects_by_default()[6]["spec"]["template"]["metadata"]["annotations"];
         assert_eq!(
             hash[CONFIG_HASH],
-            super::hash(&config("docker.io/library/busybox:1.37.0"))
+            crate::builtin::objects::hash(&config("docker.io/library/busybox:1.37.0"))
         );
         assert_eq!(config("")["teardown"], "rm -rf \"${VOL_DIR:?}\"\n");
     }
@@ -266,10 +271,25 @@ mod tests {
     fn giving_up_the_default_changes_only_the_class() {
         let [mut default, mut other] = [true, false].map(|value| {
             let addons = format!("addons: {{localStorage: {{defaultClass: {value}}}}}");
-            objects(&spec("v1.34.3", "", &addons))
+            objects_of(&ADDON, Inputs::new(&spec("v1.34.3", "", &addons)))
         });
         assert!(crate::storage::is_default(&default.pop().unwrap()));
         assert!(!crate::storage::is_default(&other.pop().unwrap()));
         assert_eq!(default, other);
+    }
+
+    #[tokio::test]
+    async fn another_default_class_keeps_the_default() {
+        let (api, server) = crate::fake::start();
+        let spec = spec("v1.34.3", "", "addons: {localStorage: {}}");
+        for (name, is_default) in [(LOCAL_CLASS, true), ("ceph", false)] {
+            let class = json!({"metadata": {"name": name, "annotations": {IS_DEFAULT: "true"}}});
+            let path = "/apis/storage.k8s.io/v1/storageclasses";
+            server.lock().unwrap().put(path, json!({"items": [class]}));
+            let mut inputs = Inputs::new(&spec);
+            inputs.scope = observe(&api, &spec).await.unwrap().scope;
+            let own = objects_of(&ADDON, inputs).pop().unwrap();
+            assert_eq!(storage::is_default(&own), is_default);
+        }
     }
 }

@@ -1,66 +1,85 @@
 //! metrics-server, and the APIService through which the API servers call it.
 //!
-//! Nothing may depend on its Pods. So they have no disruption budget, and the APIService is a set of its own: see [`registration`].
+//! Nothing may depend on its Pods. So they have no disruption budget, and the APIService is a set
+//! of its own: see [`registration`].
 
-pub mod registration;
+mod check;
+mod registration;
 
 #[cfg(test)]
 mod tests;
 
-use khactl_model::spec::{ClusterSpec, IMAGE_REPOSITORY, KubernetesVersion, MetricsServerSpec};
+use khactl_model::spec::KubernetesVersion;
 use serde_json::{Value, json};
 
-use super::coredns::spread;
-use super::{Inputs, RBAC, SYSTEM, binding, customize, object, role, service_account};
+use super::objects::{
+    RBAC, READ, SYSTEM, account, binding, grant, object, role, rule, service_account,
+};
+use super::workload::{mirrored, rolling, spread, template, workload};
+use super::{Addon, Check, Draft, Inputs, Observer};
 
+pub(super) static ADDON: Addon = Addon {
+    field: "metricsServer",
+    set: METRICS_SERVER,
+    image,
+    objects,
+    gated_set: Some(METRICS_API),
+    gated_object: || Some(api_service()),
+    counts_nodes: true,
+    observer: Some(Observer {
+        task: "read the state of metrics-server",
+        run: |api, spec, manifests| Box::pin(registration::run(api, spec, manifests)),
+    }),
+    check: Some(Check {
+        name: "metrics",
+        needs: &["exec", "network"],
+        run: |session, pods, _| Box::pin(check::metrics(session, pods)),
+    }),
+    ..Addon::PLAIN
+};
+
+const METRICS_SERVER: &str = "khactl-metrics-server";
+const METRICS_API: &str = "khactl-metrics-api";
 const NAME: &str = "metrics-server";
 const GROUP: &str = "metrics.k8s.io";
 const API_SERVICE: &str = "v1beta1.metrics.k8s.io";
 const PORT: u16 = 10250;
 
-pub(super) fn objects(
-    inputs: &Inputs<'_>,
-    addon: &MetricsServerSpec,
-    version: KubernetesVersion,
-) -> Vec<Value> {
-    let image = addon
-        .image
-        .clone()
-        .unwrap_or_else(|| image(inputs.spec, addon, version));
+fn objects(draft: &Draft<'_>) -> Option<Vec<Value>> {
+    let replicas = draft.inputs.spec.addons.metrics_server.as_ref()?.replicas;
+    let pod = draft.pod(NAME, container());
+    let template = spread(template(NAME, &pod, None), draft.inputs.nodes);
     let labels = json!({"k8s-app": NAME});
-    let mut template = json!({"metadata": {"labels": labels}, "spec": pod(&image)});
-    customize(
-        &mut template["spec"],
-        addon.resources.as_ref(),
-        addon.tolerations.as_deref(),
-        &addon.node_selector,
-    );
-    if inputs.nodes >= 2 {
-        spread(&mut template);
+    let ports = json!([{"name": "https", "port": 443, "targetPort": "https", "protocol": "TCP"}]);
+    let spec = json!({"selector": labels, "ports": ports});
+    let service = json!({"metadata": {"labels": labels}, "spec": spec});
+    let viewing = [rule(GROUP, &["nodes", "pods"], READ)];
+    let mut viewers = role("", "system:aggregated-metrics-reader", &viewing);
+    for wider in ["view", "edit", "admin"] {
+        viewers["metadata"]["labels"][format!("{RBAC}/aggregate-to-{wider}")] = "true".into();
     }
-    let deployment = json!({
-        "metadata": {"labels": labels},
-        "spec": {
-            "replicas": addon.replicas,
-            "selector": {"matchLabels": labels},
-            "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": u8::from(addon.replicas > 1)}},
-            "template": template,
-        },
-    });
-    let service = json!({
-        "metadata": {"labels": labels},
-        "spec": {"selector": labels, "ports": [{"name": "https", "port": 443, "targetPort": "https", "protocol": "TCP"}]},
-    });
-    let mut objects = permissions();
-    objects.extend([
+    let own = [account(NAME)];
+    let scraping = [
+        rule("", &["nodes", "pods"], READ),
+        rule("", &["nodes/metrics"], &["get"]),
+    ];
+    let [scraper, bound] = grant("", "system:metrics-server", &scraping, &own);
+    let delegator = "system:auth-delegator";
+    let reader = "extension-apiserver-authentication-reader";
+    Some(vec![
+        service_account(NAME),
+        viewers,
+        scraper,
+        bound,
+        binding("", &format!("{NAME}:{delegator}"), delegator, &own),
+        binding(SYSTEM, "metrics-server-auth-reader", reader, &own),
         object("v1", "Service", SYSTEM, NAME, service),
-        object("apps/v1", "Deployment", SYSTEM, NAME, deployment),
-    ]);
-    objects
+        workload("Deployment", NAME, template, rolling(replicas)),
+    ])
 }
 
 /// Each Pod signs its own serving certificate, which the API servers therefore cannot verify.
-pub(super) fn api_service() -> Value {
+fn api_service() -> Value {
     let spec = json!({
         "group": GROUP,
         "version": "v1beta1",
@@ -69,102 +88,49 @@ pub(super) fn api_service() -> Value {
         "groupPriorityMinimum": 100,
         "versionPriority": 100,
     });
-    object(
-        "apiregistration.k8s.io/v1",
-        "APIService",
-        "",
-        API_SERVICE,
-        json!({"spec": spec}),
-    )
+    let api = "apiregistration.k8s.io/v1";
+    object(api, "APIService", "", API_SERVICE, json!({"spec": spec}))
 }
 
-fn permissions() -> Vec<Value> {
-    let account = [service_account(NAME)];
-    let read = ["get", "list", "watch"];
-    let scraping = json!([
-        {"apiGroups": [""], "resources": ["nodes", "pods"], "verbs": read},
-        {"apiGroups": [""], "resources": ["nodes/metrics"], "verbs": ["get"]},
-    ]);
-    let viewing = json!([{"apiGroups": [GROUP], "resources": ["nodes", "pods"], "verbs": read}]);
-    let mut viewers = role("", "system:aggregated-metrics-reader", &viewing);
-    for wider in ["view", "edit", "admin"] {
-        viewers["metadata"]["labels"][format!("{RBAC}/aggregate-to-{wider}")] = "true".into();
-    }
-    let own = "system:metrics-server";
-    vec![
-        object("v1", "ServiceAccount", SYSTEM, NAME, json!({})),
-        viewers,
-        role("", own, &scraping),
-        binding("", own, own, &account),
-        binding(
-            "",
-            "metrics-server:system:auth-delegator",
-            "system:auth-delegator",
-            &account,
-        ),
-        binding(
-            SYSTEM,
-            "metrics-server-auth-reader",
-            "extension-apiserver-authentication-reader",
-            &account,
-        ),
-    ]
-}
-
-/// A release that supports the Kubernetes minor. As for CoreDNS, a mirror holds the image without the extra directory.
-fn image(spec: &ClusterSpec, addon: &MetricsServerSpec, version: KubernetesVersion) -> String {
+/// A release that supports the Kubernetes minor.
+fn image(inputs: Inputs<'_>, version: KubernetesVersion) -> Option<String> {
     let usual = match version.minor {
         31.. => "v0.8.1",
         27..=30 => "v0.7.2",
         _ => "v0.6.4",
     };
     let is_newer = |least: &&str| KubernetesVersion::parse(least) > KubernetesVersion::parse(usual);
-    let tag = addon
-        .min_version
-        .as_deref()
-        .filter(is_newer)
-        .unwrap_or(usual);
-    match spec.addons.repository() {
-        IMAGE_REPOSITORY => format!("{IMAGE_REPOSITORY}/{NAME}/{NAME}:{tag}"),
-        mirror => format!("{mirror}/{NAME}:{tag}"),
-    }
+    let least = &inputs.spec.addons.metrics_server.as_ref()?.min_version;
+    let tag = least.as_deref().filter(is_newer).unwrap_or(usual);
+    let origin = "registry.k8s.io/metrics-server";
+    Some(mirrored(inputs.spec, origin, &format!("{NAME}:{tag}")))
 }
 
-/// metrics-server verifies the kubelets with its service account's CA, which signs their serving certificates.
-fn pod(image: &str) -> Value {
-    let probe = |path: &str, period_s: u8| json!({"httpGet": {"path": path, "port": "https", "scheme": "HTTPS"}, "periodSeconds": period_s, "timeoutSeconds": 5, "failureThreshold": 6});
+/// metrics-server verifies the kubelets with its service account's CA, which signs their serving
+/// certificates.
+fn container() -> Value {
+    let probe = |path: &str, period_s: u8| {
+        json!({
+            "httpGet": {"path": path, "port": "https", "scheme": "HTTPS"},
+            "periodSeconds": period_s, "timeoutSeconds": 5, "failureThreshold": 6,
+        })
+    };
     json!({
-        "priorityClassName": "system-cluster-critical",
-        "serviceAccountName": NAME,
-        "nodeSelector": {"kubernetes.io/os": "linux"},
-        "tolerations": [
-            {"key": "CriticalAddonsOnly", "operator": "Exists"},
-            {"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"},
+        "name": NAME,
+        "args": [
+            // The certificate stays in memory. `kubectl drain` would refuse a Pod with an emptyDir.
+            "--cert-dir=",
+            format!("--secure-port={PORT}"),
+            "--kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname",
+            "--kubelet-use-node-status-port",
+            "--metric-resolution=15s",
         ],
-        "containers": [{
-            "name": NAME,
-            "image": image,
-            "imagePullPolicy": "IfNotPresent",
-            "args": [
-                // The certificate stays in memory. `kubectl drain` would refuse a Pod with an emptyDir volume for it.
-                "--cert-dir=",
-                format!("--secure-port={PORT}"),
-                "--kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname",
-                "--kubelet-use-node-status-port",
-                "--metric-resolution=15s",
-            ],
-            "ports": [{"name": "https", "containerPort": PORT, "protocol": "TCP"}],
-            "resources": {"requests": {"cpu": "50m", "memory": "70Mi"}},
-            "livenessProbe": probe("/livez", 10),
-            "readinessProbe": probe("/readyz", 5),
-            "securityContext": {
-                "allowPrivilegeEscalation": false,
-                "capabilities": {"drop": ["ALL"]},
-                "readOnlyRootFilesystem": true,
-                "runAsNonRoot": true,
-                "runAsUser": 1000,
-                "seccompProfile": {"type": "RuntimeDefault"},
-            },
-        }],
+        "ports": [{"name": "https", "containerPort": PORT, "protocol": "TCP"}],
+        "resources": {"requests": {"cpu": "50m", "memory": "70Mi"}},
+        "livenessProbe": probe("/livez", 10),
+        "readinessProbe": probe("/readyz", 5),
+        "securityContext": {
+            "runAsNonRoot": true, "runAsUser": 1000, "seccompProfile": {"type": "RuntimeDefault"},
+        },
     })
 }

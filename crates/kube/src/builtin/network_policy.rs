@@ -1,92 +1,87 @@
-//! kube-router's firewall on every node. It uses iptables, because its nftables mode does not recreate a flushed table.
+//! kube-router's firewall on every node. It uses iptables, because its nftables mode does not
+//! recreate a flushed table.
 //!
-//! The rules outlive the Pod, so that a restart opens nothing. khanode deletes them when the add-on is turned off.
+//! The rules outlive the Pod, so that a restart opens nothing. khanode deletes them when the add-on
+//! is turned off.
 
-use std::collections::BTreeMap;
+mod check;
+mod health;
 
 use khactl_model::spec::ClusterSpec;
 use serde_json::{Value, json};
 
-use super::{
-    NETWORK_POLICY as NAME, SYSTEM, binding, customize, hub_image, image_of, object, role,
-    service_account,
+use super::objects::{READ, account, grant, rule, service_account};
+use super::workload::{image_of, mirrored, template, workload};
+use super::{Addon, Check, Draft, Health, Inputs};
+
+pub(super) static ADDON: Addon = Addon {
+    field: "networkPolicy",
+    set: NAME,
+    image: |inputs, _| Some(default_image(inputs)),
+    objects: |draft| Some(objects(draft)),
+    health: Some(Health {
+        key: "policies",
+        task: "check the NetworkPolicies",
+        alerts_from_level: 7,
+        run: |survey| Box::pin(health::unenforced_policies(survey)),
+    }),
+    check: Some(Check {
+        name: "policy",
+        needs: &["network"],
+        run: |session, _, clients| Box::pin(check::policies(session, clients)),
+    }),
+    note_when_added: Some("every existing NetworkPolicy takes effect"),
+    note_when_removed: Some("NetworkPolicies are no longer enforced"),
+    ..Addon::PLAIN
 };
 
+/// The name of the set, and of its objects.
+const NAME: &str = "khactl-network-policy";
 /// The release that khactl deploys.
 const RELEASE: &str = "kube-router:v2.12.1";
 /// The release that khactl deployed up to 0.7.0. It lets an egress rule with a named port reach
 /// any destination.
-pub(crate) const FORMER_RELEASE: &str = "kube-router:v2.11.1";
-const PUBLISHER: &str = "cloudnativelabs";
+const FORMER_RELEASE: &str = "kube-router:v2.11.1";
+const ORIGIN: &str = "docker.io/cloudnativelabs";
 
-/// The image that the spec asks for.
-pub fn image(spec: &ClusterSpec) -> String {
-    let addon = spec.addons.network_policy.as_ref();
-    let own = addon.and_then(|addon| addon.image.as_deref());
-    hub_image(spec, own, PUBLISHER, RELEASE)
-}
-
-/// Pins the add-on to the former release if it runs that release, or if it is new and a node
-/// bundle has only that one. The nodes may have no registry, so the pin ends only once the spec
-/// names an image, or every node bundle has the present one. `bundles` has each bundle's images.
-pub fn keep_release(spec: &mut ClusterSpec, stored: &[Value], bundles: &[Vec<&str>]) {
-    let present = image(spec);
-    let former = hub_image(spec, None, PUBLISHER, FORMER_RELEASE);
-    let mut lacking = bundles.iter().filter(|it| !it.contains(&present.as_str()));
-    let keeps = match image_of(stored) {
+/// The former release if the add-on runs it, or if the add-on is new and a node bundle has only
+/// that one. The nodes may have no registry, so it stays until every bundle has the present one.
+fn default_image(inputs: Inputs<'_>) -> String {
+    let [present, former] = [RELEASE, FORMER_RELEASE].map(|it| mirrored(inputs.spec, ORIGIN, it));
+    let bundles = inputs.bundles.iter();
+    let mut lacking = bundles.filter(|images| !images.contains(&present.as_str()));
+    let keeps = match image_of(inputs.stored) {
         Some(running) => running == former && lacking.next().is_some(),
         None => lacking.any(|images| images.contains(&former.as_str())),
     };
-    if let Some(addon) = spec.addons.network_policy.as_mut().filter(|_| keeps) {
-        addon.image.get_or_insert(former);
-    }
+    if keeps { former } else { present }
 }
 
-/// Whether a node bundle has the image of another add-on, but none for this one. Its site may
-/// have no registry.
-pub fn is_left_out(spec: &ClusterSpec, bundled: &[&str]) -> bool {
-    let mut spec = spec.clone();
-    keep_release(&mut spec, &[], &[bundled.to_vec()]);
+/// The add-on's image, if a node bundle has that of another add-on but none for this one. Its site
+/// may have no registry.
+pub fn unbundled_image(spec: &ClusterSpec, bundled: &[&str]) -> Option<String> {
+    let image = ADDON.image_for(Inputs {
+        bundles: &[bundled.to_vec()],
+        ..Inputs::new(spec)
+    })?;
     let is_bundled = |image: &String| bundled.contains(&image.as_str());
-    spec.addons.has_network_policy()
-        && !is_bundled(&image(&spec))
-        && super::images(&spec).iter().any(is_bundled)
+    let has_others = super::images(spec).iter().any(is_bundled);
+    (ADDON.is_enabled(spec) && has_others && !is_bundled(&image)).then_some(image)
 }
 
-pub(super) fn objects(spec: &ClusterSpec) -> Vec<Value> {
-    let Some(addon) = spec
-        .addons
-        .network_policy
-        .as_ref()
-        .filter(|addon| addon.enabled)
-    else {
-        return Vec::new();
-    };
-    let mut pod = pod(&image(spec), &command(spec));
-    customize(&mut pod, addon.resources.as_ref(), None, &BTreeMap::new());
-    let labels = json!({"k8s-app": NAME});
-    let daemon_set = json!({
-        "metadata": {"labels": labels},
-        "spec": {
-            "selector": {"matchLabels": labels},
-            "updateStrategy": {"type": "RollingUpdate"},
-            "minReadySeconds": 10,
-            "template": {"metadata": {"labels": labels}, "spec": pod},
-        },
-    });
-    // It waits for its caches of Services and EndpointSlices, although the firewall does not use them.
-    let read = ["get", "list", "watch"];
-    let rules = json!([
-        {"apiGroups": [""], "resources": ["namespaces", "nodes", "pods", "services"], "verbs": read},
-        {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": read},
-        {"apiGroups": ["networking.k8s.io"], "resources": ["networkpolicies"], "verbs": read},
-    ]);
-    vec![
-        object("v1", "ServiceAccount", SYSTEM, NAME, json!({})),
-        role("", NAME, &rules),
-        binding("", NAME, NAME, &[service_account(NAME)]),
-        object("apps/v1", "DaemonSet", SYSTEM, NAME, daemon_set),
-    ]
+fn objects(draft: &Draft<'_>) -> Vec<Value> {
+    let container = json!({"name": "kube-router", "command": command(draft.inputs.spec)});
+    let template = template(NAME, &draft.firewall_pod(NAME, container), None);
+    let fields = json!({"updateStrategy": {"type": "RollingUpdate"}, "minReadySeconds": 10});
+    let daemon_set = workload("DaemonSet", NAME, template, fields);
+    // It waits for its caches of Services and EndpointSlices, which the firewall does not use.
+    let rules = [
+        rule("", &["namespaces", "nodes", "pods", "services"], READ),
+        rule("discovery.k8s.io", &["endpointslices"], READ),
+        rule("networking.k8s.io", &["networkpolicies"], READ),
+    ];
+    let [role, binding] = grant("", NAME, &rules, &[account(NAME)]);
+    vec![service_account(NAME), role, binding, daemon_set]
 }
 
 fn command(spec: &ClusterSpec) -> Vec<String> {
@@ -108,7 +103,7 @@ fn command(spec: &ClusterSpec) -> Vec<String> {
         "--hostname-override=$(NODE_NAME)",
         // This is how long the rules can be missing after a firewall reload.
         "--iptables-sync-period=30s",
-        // Its health check passes while rules cannot be written, and fails when a pass is merely slow.
+        // Its health check passes while rules cannot be written, and fails after a slow pass.
         "--health-port=0",
     ];
     let mut command = Vec::from(fixed.map(str::to_owned));
@@ -122,36 +117,15 @@ fn command(spec: &ClusterSpec) -> Vec<String> {
     command
 }
 
-fn pod(image: &str, command: &[String]) -> Value {
-    json!({
-        "priorityClassName": "system-node-critical",
-        "serviceAccountName": NAME,
-        "hostNetwork": true,
-        "nodeSelector": {"kubernetes.io/os": "linux"},
-        "tolerations": [{"operator": "Exists"}],
-        "containers": [{
-            "name": "kube-router",
-            "image": image,
-            "imagePullPolicy": "IfNotPresent",
-            "command": command,
-            "env": [{"name": "NODE_NAME", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}}}],
-            "securityContext": {"privileged": true},
-            "volumeMounts": [
-                {"name": "xtables-lock", "mountPath": "/run/xtables.lock"},
-                {"name": "lib-modules", "mountPath": "/lib/modules", "readOnly": true},
-            ],
-        }],
-        "volumes": [
-            {"name": "xtables-lock", "hostPath": {"path": "/run/xtables.lock", "type": "FileOrCreate"}},
-            {"name": "lib-modules", "hostPath": {"path": "/lib/modules"}},
-        ],
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::builtin::tests::objects_of;
     use crate::fixtures::spec;
+
+    fn is_left_out(spec: &ClusterSpec, bundled: &[&str]) -> bool {
+        unbundled_image(spec, bundled).is_some()
+    }
 
     #[test]
     fn every_family_of_the_cluster_is_filtered() {
@@ -181,7 +155,7 @@ mod tests {
         assert!(!is_left_out(&with(false), &["dns"]));
         assert!(!is_left_out(&with(true), &["application"]));
         for release in [RELEASE, FORMER_RELEASE] {
-            let image = format!("docker.io/{PUBLISHER}/{release}");
+            let image = format!("{ORIGIN}/{release}");
             assert!(!is_left_out(&with(true), &["dns", &image]));
         }
     }
@@ -209,11 +183,12 @@ mod tests {
             (Some(new), "", vec![vec![old]], new),
             (Some("own:1"), "", vec![vec![]], new),
         ] {
-            let stored = running.map(|it| objects(&with(it))).unwrap_or_default();
-            let mut spec = with(named);
-            keep_release(&mut spec, &stored, &bundles);
-            let wanted = objects(&with(expected));
-            assert_eq!(objects(&spec), wanted, "{running:?} {named} {bundles:?}");
+            let objects = |image| objects_of(&ADDON, Inputs::new(&with(image)));
+            let (spec, stored) = (with(named), running.map(objects).unwrap_or_default());
+            let mut inputs = Inputs::new(&spec);
+            (inputs.stored, inputs.bundles) = (&stored, &bundles);
+            let found = objects_of(&ADDON, inputs);
+            assert_eq!(found, objects(expected), "{running:?} {named} {bundles:?}");
         }
     }
 }

@@ -3,7 +3,8 @@
 use http::Method;
 use khactl_model::spec::{ClusterSpec, PodNetwork};
 
-use super::{KUBEADM, SYSTEM, kubeadm};
+use super::objects::SYSTEM;
+use super::{KUBEADM, kubeadm};
 use crate::node::{self, Node};
 use crate::reconcile::{CREATED, SET};
 use crate::{Api, ApiError};

@@ -1,19 +1,25 @@
-use khactl_model::manifests::ManifestSet;
+mod digests;
+mod stored;
 
+use khactl_model::manifests::ManifestSet;
+use serde_json::json;
+
+use super::objects::{SYSTEM, config_map};
 use super::*;
 use crate::fixtures::{node, spec};
 
 const BOTH: &str = "addons: {coredns: {}, kubeProxy: {}}";
 
+/// The objects of the add-on's main set.
+pub(super) fn objects_of(addon: &Addon, inputs: Inputs<'_>) -> Vec<Value> {
+    addon.sets(inputs).pop().unwrap().1
+}
+
 fn find(spec: &ClusterSpec, nodes: usize, kind: &str, name: &str) -> Value {
-    let inputs = Inputs {
-        spec,
-        ca_pem: "CA",
-        nodes,
-    };
-    let mut all = [KUBEADM, COREDNS, KUBE_PROXY]
-        .into_iter()
-        .flat_map(|set| objects_of(set, &inputs));
+    let mut inputs = Inputs::new(spec);
+    inputs.nodes = nodes;
+    let addons = ADDONS.iter().flat_map(|addon| objects_of(addon, inputs));
+    let mut all = addons.chain(kubeadm_objects(spec, "CA"));
     all.find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
         .unwrap_or_default()
 }
@@ -33,20 +39,52 @@ fn image(workload: &Value) -> &Value {
 
 #[test]
 fn an_addon_is_rendered_only_if_its_section_is_present_and_enabled() {
-    for (addons, on) in [
-        ("", false),
-        ("addons: {coredns: {enabled: false}}", false),
-        ("addons: {coredns: }", true),
-        (BOTH, true),
-    ] {
-        let spec = spec("v1.34.3", "", addons);
-        let inputs = Inputs {
-            spec: &spec,
-            ca_pem: "CA",
-            nodes: 0,
-        };
-        let rendered = render(COREDNS, &inputs, &Manifests::default()).unwrap();
-        assert_eq!(!rendered.package.objects.is_empty(), on, "{addons}");
+    let with = |section: &str| {
+        let rest = format!("nodes: {{bundle: /n}}\n  addons: {{{section}}}");
+        spec("v1.34.3", "", &rest)
+    };
+    for addon in ADDONS {
+        assert!(addon.set.starts_with(RESERVED_PREFIX));
+        let field = addon.field;
+        for (section, on) in [
+            (String::new(), false),
+            (format!("{field}: {{enabled: false}}"), false),
+            (format!("{field}: "), true),
+            (format!("{field}: {{}}"), true),
+        ] {
+            for (set, objects) in addon.sets(Inputs::new(&with(&section))) {
+                let rendered = render(objects, &Manifests::default()).unwrap();
+                assert_eq!(!rendered.package.objects.is_empty(), on, "{set}: {section}");
+            }
+        }
+        let own = with(&format!("{field}: {{image: 'own:1'}}"));
+        let objects = objects_of(addon, Inputs::new(&own));
+        assert_eq!(workload::image_of(&objects), Some("own:1"), "{field}");
+        assert!(images(&own).contains(&"own:1".to_owned()), "{field}");
+    }
+}
+
+#[test]
+fn a_change_has_one_note_about_deleted_objects_and_those_of_its_add_ons() {
+    let off = spec("v1.34.3", "", "nodes: {bundle: /n}");
+    let on = "nodes: {bundle: /n}\n  addons: {coredns: {}, networkPolicy: {}}";
+    let on = spec("v1.34.3", "", on);
+    assert!(change_notes(&on, &on).is_empty());
+    assert_eq!(
+        change_notes(&off, &on),
+        ["every existing NetworkPolicy takes effect"]
+    );
+    assert_eq!(
+        change_notes(&on, &off),
+        [DELETED, "NetworkPolicies are no longer enforced"]
+    );
+}
+
+#[test]
+fn the_images_include_those_of_a_default_that_is_not_declined() {
+    for (addons, count) in [("", 1), ("networkPolicy: {enabled: false}", 0)] {
+        let rest = format!("nodes: {{bundle: /n}}\n  addons: {{{addons}}}");
+        assert_eq!(images(&spec("v1.34.3", "", &rest)).len(), count);
     }
 }
 
@@ -241,16 +279,8 @@ fn an_object_that_a_users_set_declares_is_left_to_it() {
             ..ManifestSet::default()
         },
     );
-    let rendered = render(
-        COREDNS,
-        &Inputs {
-            spec: &spec,
-            ca_pem: "CA",
-            nodes: 0,
-        },
-        &stored,
-    )
-    .unwrap();
+    let objects = objects_of(&coredns::ADDON, Inputs::new(&spec));
+    let rendered = render(objects, &stored).unwrap();
     assert!(!rendered.package.objects.contains(&claimed));
     assert_eq!(rendered.left_out, [(claimed, "dns".to_owned())]);
 }

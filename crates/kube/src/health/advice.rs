@@ -46,14 +46,9 @@ pub fn hosts_without_node<'a>(
         .collect()
 }
 
-/// The steps that turn on an add-on of feature level 4.
-pub(crate) fn how_to_add(addon: &str, level: u32) -> String {
-    let first = if level < 4 {
-        "run `khactl upgrade features`, then "
-    } else {
-        ""
-    };
-    format!("{first}set `{addon}: {{}}` under spec.addons with `khactl config edit`")
+/// The step that turns on an add-on.
+pub(crate) fn how_to_add(addon: &str) -> String {
+    format!("set `{addon}: {{}}` under spec.addons with `khactl config edit`")
 }
 
 /// Without `security.nodeRestriction`, the list of admission plug-ins in `extraArgs` replaces

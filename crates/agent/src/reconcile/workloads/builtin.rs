@@ -1,17 +1,14 @@
-//! Renders the add-ons and kubeadm's objects from the spec, and stores them as sets when they differ.
+//! Renders the add-ons and kubeadm's objects from the spec, and stores the sets that differ.
 
 use khactl_errors::codes;
-use khactl_kube::builtin::registration::{self, Decision, Observed};
-use khactl_kube::builtin::{
-    COREDNS, Inputs, KUBE_PROXY, KUBEADM, LOCAL_STORAGE, METRICS_API, METRICS_SERVER,
-    NETWORK_POLICY, network_policy, render, stored,
-};
+use khactl_kube::builtin::{ADDONS, Addon, Decision, Inputs, KUBEADM, kubeadm_objects, render};
 use khactl_kube::manifest::unpack;
-use khactl_kube::{node, storage};
+use khactl_kube::node;
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::Key;
 use khactl_model::status::Problem;
 use khactl_plan::operation::lacking_images;
+use serde_json::Value;
 use std::time::Duration;
 
 use super::{actor, changed, checks, revisions};
@@ -34,18 +31,8 @@ pub(super) async fn run(member: &Member) {
         let seen = revisions(&member.cluster);
         let mut delay = POLL_INTERVAL;
         if let Some(spec) = current.active(&member.cluster.state()) {
-            let has_dns = spec
-                .addons
-                .coredns
-                .as_ref()
-                .is_some_and(|addon| addon.enabled);
-            let watches_metrics = registration::needs_observation(&spec);
-            let metrics = if watches_metrics {
-                observe_metrics(member).await
-            } else {
-                Some(Observed::default())
-            };
-            let nodes = if has_dns || watches_metrics {
+            let counts = |addon: &&Addon| addon.counts_nodes && addon.is_enabled(&spec);
+            let nodes = if spec.nodes.is_some() || ADDONS.iter().any(counts) {
                 count_nodes(member).await
             } else {
                 Some(0)
@@ -53,20 +40,14 @@ pub(super) async fn run(member: &Member) {
             if let Some(count @ 2..) = nodes {
                 delay = checks::survey_interval(count);
             }
-            // The decision also changes without a new revision: when a deleted set is pruned, or the feature level rises.
-            let decision = metrics.filter(|_| nodes.is_some()).map(|observed| {
-                let state = member.cluster.state();
-                registration::decide(&spec, &state.manifests, observed, state.feature_level)
-            });
-            let other_default = Box::pin(has_other_default(member, &spec)).await;
-            let inputs = Some((
-                seen,
-                nodes.map(|count| count.min(2)),
-                decision.clone(),
-                other_default,
-            ));
+            // A decision also changes without a new revision, as when a deleted set is pruned.
+            let mut decisions = Vec::new();
+            for addon in ADDONS {
+                decisions.push(decide(member, addon, &spec, nodes).await);
+            }
+            let inputs = Some((seen, nodes.map(|count| count.min(2)), decisions.clone()));
             if rendered_from != inputs
-                && store_all(member, &spec, nodes, decision, other_default).await
+                && Box::pin(store_all(member, &spec, nodes.unwrap_or(0), decisions)).await
             {
                 rendered_from = inputs;
             }
@@ -84,65 +65,63 @@ async fn count_nodes(member: &Member) -> Option<usize> {
     Some(nodes.iter().filter(|node| node.counts_for_spread()).count())
 }
 
-/// `None` while the API does not answer.
-async fn observe_metrics(member: &Member) -> Option<Observed> {
-    let observed = registration::observe(&api(member).await.ok()?).await;
-    member
-        .task_log
-        .note("read the state of metrics-server", observed)
-}
-
-/// Whether local storage has to leave the default to another class. `None` while the API does not answer.
-async fn has_other_default(member: &Member, spec: &ClusterSpec) -> Option<bool> {
-    if !spec.addons.has_local_storage() {
-        return Some(false);
+/// `None` if the add-on has to stay as it is, because the API does not answer.
+async fn decide(
+    member: &Member,
+    addon: &Addon,
+    spec: &ClusterSpec,
+    nodes: Option<usize>,
+) -> Option<Decision> {
+    let manifests = &member.cluster.state().manifests;
+    let mut decision = Decision::default();
+    if let Some(observer) = &addon.observer {
+        let observed = (observer.run)(&api(member).await.ok()?, spec, manifests).await;
+        decision = member.task_log.note(observer.task, observed)?;
     }
-    let listed = storage::classes(&api(member).await.ok()?).await;
-    let classes = member.task_log.note("list the StorageClasses", listed)?;
-    Some(storage::has_other_default(&classes))
+    // Without the number of Nodes, stored Pods would lose their spread, and restart.
+    let waits = addon.counts_nodes && nodes.is_none() && manifests.sets.contains_key(addon.set);
+    (!waits).then_some(decision)
 }
 
-/// Returns whether every set was stored as the spec describes it.
+/// Returns whether every set was stored as the spec describes it. `decisions` has one entry for
+/// each of [`ADDONS`].
 async fn store_all(
     member: &Member,
     spec: &ClusterSpec,
-    nodes: Option<usize>,
-    decision: Option<Decision>,
-    other_default: Option<bool>,
+    nodes: usize,
+    decisions: Vec<Option<Decision>>,
 ) -> bool {
-    let (mut problems, mut advisories) = (Vec::new(), Vec::new());
+    let (cluster, actor) = (&member.cluster, actor(&member.cluster.record));
+    let (mut problems, mut advisories, mut results) = (Vec::new(), Vec::new(), Vec::new());
     let mut waits = false;
-    let mut names = vec![KUBEADM, KUBE_PROXY, COREDNS, NETWORK_POLICY];
-    // While the API does not answer, local storage and metrics-server stay as they are.
-    names.extend(other_default.map(|_| LOCAL_STORAGE));
-    if let Some(decision) = &decision {
-        names.extend([METRICS_API, METRICS_SERVER]);
-        advisories.extend(decision.advisory.clone());
+    if cluster.state().manifests.sets.contains_key(KUBEADM) {
+        results.push((KUBEADM, store_kubeadm(cluster, &actor, spec).await));
     }
-    for name in names {
-        let exists = member.cluster.state().manifests.sets.contains_key(name);
-        // Without the number of Nodes a stored CoreDNS would lose its spread, and restart.
-        if (name == KUBEADM && !exists) || (name == COREDNS && exists && nodes.is_none()) {
-            continue;
-        }
-        let (mut spec, waiting) = adjust(member, name, spec).await;
-        if decision.as_ref().is_some_and(|found| found.withholds(name)) {
-            spec.addons.metrics_server = None;
-        }
-        if let Some(addon) = &mut spec.addons.local_storage {
-            addon.default_class &= other_default == Some(false);
-        }
-        waits |= waiting.is_some();
-        advisories.extend(waiting);
-        match store(
-            &member.cluster,
-            &actor(&member.cluster.record),
-            name,
-            &spec,
-            nodes.unwrap_or(0),
-        )
-        .await
+    // The configuration in the leader's facts may still be that of the previous spec.
+    let found = Found::of(spec).await;
+    for (addon, decision) in ADDONS.iter().zip(decisions) {
+        let Some(decision) = decision else { continue };
+        advisories.extend(decision.advisory);
+        let mut inputs = Inputs {
+            spec,
+            nodes,
+            stored: &stored_objects(cluster, addon.set),
+            bundles: &found.images(),
+            scope: decision.scope,
+            keeps_image: false,
+        };
+        if addon.changes_image(inputs)
+            && let Some(cause) = awaited_images(member, spec, Found(found.0.clone()))
         {
+            (inputs.keeps_image, waits) = (true, true);
+            advisories.push(awaits_images(addon.set, &cause));
+        }
+        for (name, objects) in addon.sets(inputs) {
+            results.push((name, store(cluster, &actor, name, objects).await));
+        }
+    }
+    for (name, result) in results {
+        match result {
             Ok(advisory) => advisories.extend(advisory),
             Err(error) => problems.push(Problem {
                 code: codes::ADDON_NOT_STORED.to_owned(),
@@ -161,44 +140,23 @@ async fn store_all(
     complete
 }
 
-/// The spec to render a set from, and an advisory if that keeps the set's present image.
-async fn adjust(member: &Member, name: &str, spec: &ClusterSpec) -> (ClusterSpec, Option<Problem>) {
-    let bytes = {
-        let state = member.cluster.state();
-        let set = state.manifests.sets.get(name);
-        set.and_then(|set| manifests::open(&member.cluster, name, set).ok())
-    };
-    let objects = bytes
-        .and_then(|bytes| unpack(bytes).ok())
-        .unwrap_or_default();
-    let (mut adjusted, mut advisory) = (spec.clone(), None);
-    // The configuration in the leader's facts may still be that of the previous spec.
-    let found = Found::of(spec).await;
-    if name == NETWORK_POLICY {
-        network_policy::keep_release(&mut adjusted, &objects, &found.images());
+fn stored_objects(cluster: &Cluster, name: &str) -> Vec<Value> {
+    let state = cluster.state();
+    let set = state.manifests.sets.get(name);
+    let objects = set.and_then(|set| unpack(manifests::open(cluster, name, set).ok()?).ok());
+    objects.unwrap_or_default()
+}
+
+fn awaits_images(name: &str, cause: &str) -> Problem {
+    Problem {
+        code: codes::ADDON_AWAITS_IMAGES.to_owned(),
+        host: String::new(),
+        subject: name.to_owned(),
+        text: format!(
+            "{name} keeps its previous image until the nodes have their bundle's images: {cause}"
+        ),
+        advice: "it continues by itself; `khactl maintenance begin HOST` skips a node".to_owned(),
     }
-    if stored::changes_image(name, &adjusted, &objects)
-        && let Some(cause) = awaited_images(member, spec, found)
-    {
-        stored::keep_image(name, &mut adjusted, &objects);
-        advisory = Some(Problem {
-            code: codes::ADDON_AWAITS_IMAGES.to_owned(),
-            host: String::new(),
-            subject: name.to_owned(),
-            text: format!(
-                "{name} keeps its previous image until the nodes have their bundle's images: {cause}"
-            ),
-            advice: "it continues by itself; `khactl maintenance begin HOST` skips a node"
-                .to_owned(),
-        });
-    }
-    if name == COREDNS {
-        stored::keep_corefile(&mut adjusted, &objects);
-    }
-    if name == KUBE_PROXY {
-        stored::pin_proxy_mode(&mut adjusted, &objects);
-    }
-    (adjusted, advisory)
 }
 
 /// Why the nodes may lack the images of the spec's node bundle.
@@ -219,31 +177,28 @@ fn awaited_images(member: &Member, spec: &ClusterSpec, mut found: Found) -> Opti
     lacking_images(spec, &state, &facts, &configs, time::boot_ms())
 }
 
-/// Renders one set and stores it if it differs. Returns an advisory if a user's set declares some of its objects.
+/// [`store`] for what `kubeadm join` needs.
+pub(crate) async fn store_kubeadm(
+    cluster: &Cluster,
+    actor: &str,
+    spec: &ClusterSpec,
+) -> Result<Option<Problem>, AgentError> {
+    let ca_pem = cluster.state().trusted_pem(Key::Kubernetes);
+    let ca_pem = ca_pem.ok_or_else(|| issue::missing_from_state("kubernetes"))?;
+    store(cluster, actor, KUBEADM, kubeadm_objects(spec, &ca_pem)).await
+}
+
+/// Stores a set if it differs. Returns an advisory if a user's set declares some of its objects.
 ///
 /// # Errors
 /// The state machine rejects the set, or there is no quorum.
-pub(crate) async fn store(
+async fn store(
     cluster: &Cluster,
     actor: &str,
     name: &str,
-    spec: &ClusterSpec,
-    nodes: usize,
+    objects: Vec<Value>,
 ) -> Result<Option<Problem>, AgentError> {
-    let state = cluster.state();
-    let ca_pem = &state
-        .trusted_pem(Key::Kubernetes)
-        .ok_or_else(|| issue::missing_from_state("kubernetes"))?;
-    let rendered = render(
-        name,
-        &Inputs {
-            spec,
-            ca_pem,
-            nodes,
-        },
-        &state.manifests,
-    )
-    .map_err(|error| {
+    let rendered = render(objects, &cluster.state().manifests).map_err(|error| {
         AgentError::new(
             codes::SET_OBJECTS_UNREADABLE,
             "render an add-on",

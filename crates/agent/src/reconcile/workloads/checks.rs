@@ -4,12 +4,13 @@
 //! resolve alerts whose cause persists.
 
 use khactl_errors::codes;
-use khactl_kube::builtin::KUBEADM;
+use khactl_kube::builtin::{ADDONS, KUBEADM, Survey};
 use khactl_kube::health::{self, Debounce, Rollouts};
 use khactl_kube::serving::{Approver, Reserved};
 use khactl_kube::{node, storage, volumes};
 use khactl_model::state::Role;
 use khactl_model::status::Problem;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::pki::api_client::api;
@@ -38,17 +39,15 @@ fn publish(member: &Member, key: &'static str, problems: Option<Vec<Problem>>) {
     }
 }
 
-/// Publishes the findings with the code `advisory` as advisories, and the others as problems.
+/// Publishes the findings for which `is_advisory` holds as advisories, and the others as problems.
 fn publish_both(
     member: &Member,
     key: &'static str,
     findings: Option<Vec<Problem>>,
-    advisory: &str,
+    is_advisory: impl Fn(&Problem) -> bool,
 ) {
     if let Some(findings) = findings {
-        let (advisories, problems) = findings
-            .into_iter()
-            .partition(|found| found.code == advisory);
+        let (advisories, problems) = findings.into_iter().partition(is_advisory);
         member.workloads.leader.send_modify(|view| {
             view.problems.insert(key, problems);
             view.advisories.insert(key, advisories);
@@ -88,7 +87,7 @@ pub(super) async fn survey(member: &Member) {
     let (mut debounce, mut current) = (Debounce::default(), CurrentSpec::default());
     let (mut rollouts, mut stuck) = (Rollouts::default(), Debounce::default());
     let (mut unmounted, mut unverified) = (Debounce::default(), Debounce::default());
-    let mut unenforced = Debounce::default();
+    let mut of_addons = BTreeMap::<&str, Debounce>::new();
     let mut storage_due_ms = 0;
     let (mut interval, log) = (survey_interval(0), &member.task_log);
     loop {
@@ -105,12 +104,9 @@ pub(super) async fn survey(member: &Member) {
         publish(member, "pressure", Some(health::exhausted_nodes(&nodes)));
         let checked = Box::pin(volumes::waiting_pods(&api, time::now_s())).await;
         if let Some(findings) = log.note("check the Pods' volumes", checked) {
-            publish_both(
-                member,
-                "volumes",
-                unmounted.confirm(findings),
-                codes::POD_CLAIM_UNBOUND,
-            );
+            publish_both(member, "volumes", unmounted.confirm(findings), |found| {
+                found.code == codes::POD_CLAIM_UNBOUND
+            });
         }
         let state = member.cluster.state();
         let Some(spec) = current.of(&state) else {
@@ -118,11 +114,10 @@ pub(super) async fn survey(member: &Member) {
         };
         let findings = Box::pin(kubelets::problems(&spec, &state, &nodes)).await;
         publish(member, "kubelets", unverified.confirm(findings));
-        let level = state.feature_level;
         if time::boot_ms() >= storage_due_ms
             && let Some(advisories) = log.note(
                 "check the storage",
-                Box::pin(storage::advisories(&api, &spec, level, &nodes)).await,
+                Box::pin(storage::advisories(&api, &spec, &nodes)).await,
             )
         {
             storage_due_ms = time::boot_ms() + STORAGE_INTERVAL_MS;
@@ -130,24 +125,27 @@ pub(super) async fn survey(member: &Member) {
                 view.advisories.insert("storage", advisories);
             });
         }
-        let checked = health::unenforced_policies(&api, &spec, level, &nodes, time::now_s());
-        if let Some(findings) = log.note("check the NetworkPolicies", Box::pin(checked).await) {
-            // An upgrade to this release raises no new alert before it is complete.
-            let advisory = if level < 7 {
-                codes::NODE_STATUS_POLICY_IGNORED
-            } else {
-                ""
+        for addon in ADDONS {
+            let Some(health) = &addon.health else {
+                continue;
             };
-            publish_both(member, "policies", unenforced.confirm(findings), advisory);
+            let survey = Survey {
+                api: &api,
+                spec: &spec,
+                nodes: &nodes,
+                now_s: time::now_s(),
+            };
+            if let Some(findings) = log.note(health.task, (health.run)(survey).await) {
+                let confirmed = of_addons.entry(health.key).or_default().confirm(findings);
+                let alerts = state.feature_level >= health.alerts_from_level;
+                publish_both(member, health.key, confirmed, |_| !alerts);
+            }
         }
         let checked = health::stuck_stateful_sets(&api, &nodes).await;
         if let Some(findings) = log.note("check the StatefulSets", checked) {
-            publish_both(
-                member,
-                "stateful-sets",
-                stuck.confirm(findings),
-                codes::STATEFUL_SET_WAITS,
-            );
+            publish_both(member, "stateful-sets", stuck.confirm(findings), |found| {
+                found.code == codes::STATEFUL_SET_WAITS
+            });
         }
         let checked = rollouts.pass(&api, &state.manifests, &nodes, time::now_s());
         log.note("check the rollouts of the manifest sets", checked.await);

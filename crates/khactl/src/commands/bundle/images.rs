@@ -5,7 +5,7 @@ use std::path::Path;
 use khactl_bundle::Source;
 use khactl_bundle::node::PAUSE_IMAGE;
 use khactl_model::releases::Minor;
-use khactl_model::spec::{ClusterSpec, NetworkPolicySpec, SafeDefault};
+use khactl_model::spec::ClusterSpec;
 use serde_json::json;
 
 use crate::cli::Format;
@@ -15,7 +15,7 @@ use crate::output::{Output, line};
 
 pub(super) fn run(path: &Path, output: Output) -> Result<(), Failure> {
     let (text, file) = spec_file::read(path)?;
-    let mut spec = ClusterSpec::read_fields(&text).map_err(|problems| {
+    let spec = ClusterSpec::read_fields(&text).map_err(|problems| {
         let code = problems.code();
         Failure::new(
             code,
@@ -24,14 +24,6 @@ pub(super) fn run(path: &Path, output: Output) -> Result<(), Failure> {
             "correct the spec",
         )
     })?;
-    // `init` gives a new cluster this add-on, and `config defaults` an existing one.
-    if SafeDefault::named("networkPolicy").is_some_and(|default| default.is_lacking(&spec)) {
-        spec.addons.network_policy = Some(NetworkPolicySpec {
-            enabled: true,
-            image: None,
-            resources: None,
-        });
-    }
     let mut images = khactl_kube::builtin::images(&spec);
     if spec.nodes.is_some() || !images.is_empty() {
         let image = check::default_image(Some(&spec));

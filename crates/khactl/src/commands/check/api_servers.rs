@@ -5,12 +5,10 @@ use std::net::SocketAddr;
 use futures::future::join_all;
 use khactl_errors::codes;
 use khactl_kube::check::write_and_watch;
+use khactl_kube::check::{Cluster, Fault, Outcome, Session, retry};
 use khactl_kube::{Api, ApiError};
 use khactl_model::status::states;
 use serde_json::Value;
-
-use super::report::{Fault, Outcome};
-use super::session::{Cluster, Session, retry};
 
 /// Names the server in the kubeconfig.
 pub(super) fn entrance(cluster: &Cluster) -> String {

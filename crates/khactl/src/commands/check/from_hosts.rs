@@ -5,16 +5,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use khactl_errors::codes;
+use khactl_kube::check::pods::{PORT, cluster_ip, nodes_of};
+use khactl_kube::check::{Fault, Outcome, Pod, Session, retry};
 use khactl_kube::{Api, check};
 use khactl_model::spec::{ControlPlaneNodes, PodNetwork};
 use khactl_model::status::states;
 use tokio::net::TcpStream;
 
 use super::api_servers::redirected;
-use super::pods::{PORT, Pod, nodes_of};
-use super::report::{Fault, Outcome};
-use super::session::{Session, retry};
-use super::traffic::cluster_ip;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -1,18 +1,13 @@
-//! Requests from inside the Pods: to each other, to a Service and to DNS.
+//! Requests from inside the Pods: to each other, and to a Service.
 
 use std::net::{IpAddr, SocketAddr};
 
 use futures::future::join_all;
 use khactl_errors::codes;
+use khactl_kube::check::pods::{APP, GET, LARGE_BYTES, PORT, cluster_ip, nodes_of, service_fault};
+use khactl_kube::check::{Fault, Outcome, Pod, Session, retry, shell};
 use serde_json::json;
 
-use super::kubelet::shell;
-use super::pods::{APP, LARGE_BYTES, PORT, Pod, nodes_of};
-use super::report::{Fault, Outcome};
-use super::session::{Session, retry};
-
-pub(super) const GET: &str = "wget -q -Y off -O -";
-const DNS_SERVICE: &str = "/api/v1/namespaces/kube-system/services/kube-dns";
 /// A Service picks a Pod at random, so one request proves little.
 const SERVICE_REQUESTS: usize = 8;
 
@@ -104,58 +99,6 @@ async fn call_service(session: &Session, from: &Pod, pods: &[Pod]) -> Result<(),
     };
     let cause = format!("at {server}, a Pod on {} got {cause}", from.node);
     Err(service_fault(cause))
-}
-
-pub(super) async fn cluster_ip(session: &Session) -> Result<IpAddr, Fault> {
-    let path = session.path(&format!("services/{APP}"));
-    let found = session.api.get(&path).await;
-    let found = found.map_err(|error| service_fault(error.to_string()))?;
-    let address = found["spec"]["clusterIP"].as_str();
-    let address = address.and_then(|text| text.parse().ok());
-    address.ok_or_else(|| service_fault("the Service has no cluster IP".to_owned()))
-}
-
-fn service_fault(cause: String) -> Fault {
-    let advice = "check that kube-proxy or its replacement runs on each node, and read its log";
-    Fault::new(codes::CHECK_SERVICE_FAILED, cause, advice)
-}
-
-/// Resolves the name of the Service that [`service`] has created.
-pub(super) async fn dns(session: &Session, clients: &[Pod]) -> Outcome {
-    let spec = session.cluster.spec.as_ref();
-    let addon = spec.and_then(|spec| spec.addons.coredns.as_ref());
-    let enabled = addon.is_some_and(|addon| addon.enabled);
-    if !enabled && session.lacks(DNS_SERVICE).await {
-        return Outcome::skipped("the cluster has no Service kube-dns");
-    }
-    let trials = clients
-        .iter()
-        .map(|from| retry(session.timeout, move || resolve(session, from)));
-    let detail = format!("a Service's name resolves on {}", nodes_of(clients));
-    Outcome::of(join_all(trials).await, detail)
-}
-
-async fn resolve(session: &Session, from: &Pod) -> Result<(), Fault> {
-    let expected = cluster_ip(session).await?.to_string();
-    // The first search domain is the namespace's.
-    let script = format!("set -- $(grep ^search /etc/resolv.conf); timeout 6 nslookup {APP}.$2.");
-    let output = shell(session, from, &script).await?;
-    if output.split_whitespace().any(|word| word == expected) {
-        return Ok(());
-    }
-    let answer = output.trim().lines().next_back().unwrap_or("no answer");
-    let (node, answer) = (&from.node, answer.trim_start_matches([';', '*', ' ']));
-    let cause = format!("a Pod on {node} cannot resolve a Service's name: {answer}");
-    let mut advisories = session.cluster.status.advisories.iter();
-    if let Some(found) = advisories.find(|found| found.code == codes::NODE_HOST_RESOLVER) {
-        let cause = format!("{cause}; on {}, {}", found.host, found.text);
-        return Err(Fault::new(codes::CHECK_DNS_FAILED, cause, &found.advice));
-    }
-    Err(Fault::new(
-        codes::CHECK_DNS_FAILED,
-        cause,
-        "check that the DNS Pods are ready with `kubectl -n kube-system get pods -l k8s-app=kube-dns`, and read their logs",
-    ))
 }
 
 #[cfg(test)]

@@ -4,14 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use futures::future::join_all;
 use khactl_errors::codes;
+use khactl_kube::check::pods::{APP, GET, PORT};
+use khactl_kube::check::{Fault, Outcome, Pod, Session, retry, shell};
 use khactl_model::status::states;
 use serde_json::json;
-
-use super::kubelet::shell;
-use super::pods::{APP, PORT, Pod};
-use super::report::{Fault, Outcome};
-use super::session::{Session, retry};
-use super::traffic::GET;
 
 const SERVICE: &str = "web-node-port";
 

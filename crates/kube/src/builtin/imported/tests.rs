@@ -100,14 +100,14 @@ async fn an_addon_is_named_unless_khactl_upgrades_it() {
     for (owner, tag, expected) in [
         ("", "v1.31.0", Some("kube-proxy; upgrade it yourself")),
         ("", "v1.30.9@sha256:ab", Some("support its version v1.30.9")),
-        (KUBE_PROXY, "v1.30.9", None),
+        (kube_proxy::ADDON.set, "v1.30.9", None),
     ] {
         let pod = json!({"containers": [{"image": format!("r:5000/kube-proxy:{tag}")}]});
         server.lock().unwrap().put(
             "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy",
             json!({"metadata": {"annotations": {SET: owner}}, "spec": {"template": {"spec": pod}}}),
         );
-        let found = unmoved_addons(&api, &with_set(KUBE_PROXY), to)
+        let found = unmoved_addons(&api, &with_set(kube_proxy::ADDON.set), to)
             .await
             .unwrap();
         assert_eq!(found.len(), usize::from(expected.is_some()));

@@ -1,7 +1,7 @@
 //! Decides whether metrics-server is installed, and whether its API is registered.
 //!
-//! An APIService without a Pod breaks discovery for every client, and keeps deleted namespaces Terminating. So it exists only while a
-//! Pod is available.
+//! An APIService without a Pod breaks discovery for every client, and keeps deleted namespaces
+//! Terminating. So it exists only while a Pod is available.
 
 use khactl_errors::codes;
 use khactl_model::manifests::{Manifests, ObjectRef, RESERVED_PREFIX};
@@ -9,42 +9,35 @@ use khactl_model::spec::ClusterSpec;
 use khactl_model::status::Problem;
 use serde_json::Value;
 
-use super::{API_SERVICE, NAME};
-use crate::builtin::{METRICS_API, METRICS_SERVER, SYSTEM};
+use super::{API_SERVICE, METRICS_API, METRICS_SERVER, NAME};
+use crate::builtin::objects::SYSTEM;
+use crate::builtin::{Decision, Scope};
 use crate::reconcile::SET;
 use crate::{Api, ApiError};
 
 /// What the API has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Observed {
+pub(super) struct Observed {
     /// The Deployment has an available Pod.
-    pub available: bool,
+    pub(super) available: bool,
     /// The APIService exists, and is not the add-on's.
-    pub foreign: bool,
+    pub(super) foreign: bool,
 }
 
-/// Which of the two sets have objects.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Decision {
-    installed: bool,
-    registered: bool,
-    pub advisory: Option<Problem>,
-}
-
-impl Decision {
-    /// Whether the set of that name is to be empty. False for the sets of other add-ons.
-    pub fn withholds(&self, name: &str) -> bool {
-        (name == METRICS_SERVER && !self.installed) || (name == METRICS_API && !self.registered)
-    }
-}
-
-/// Whether [`decide`] needs an observation for this spec.
-pub fn needs_observation(spec: &ClusterSpec) -> bool {
+/// Asks the API only if the add-on is enabled, or if the cluster may need the advice to add it.
+pub(super) async fn run(
+    api: &Api,
+    spec: &ClusterSpec,
+    manifests: &Manifests,
+) -> Result<Decision, ApiError> {
     let addon = spec.addons.metrics_server.as_ref();
-    addon.map_or(spec.nodes.is_some(), |addon| addon.enabled)
+    if !addon.map_or(spec.nodes.is_some(), |addon| addon.enabled) {
+        return Ok(Decision::default());
+    }
+    Ok(decide(spec, manifests, observe(api).await?))
 }
 
-pub async fn observe(api: &Api) -> Result<Observed, ApiError> {
+pub(super) async fn observe(api: &Api) -> Result<Observed, ApiError> {
     let path = format!("/apis/apps/v1/namespaces/{SYSTEM}/deployments/{NAME}");
     let deployment: Value = api.find(&path).await?.unwrap_or_default();
     let path = format!("/apis/apiregistration.k8s.io/v1/apiservices/{API_SERVICE}");
@@ -55,24 +48,15 @@ pub async fn observe(api: &Api) -> Result<Observed, ApiError> {
     })
 }
 
-/// Another provider of the API prevents the installation, but never removes an add-on that is installed.
-pub fn decide(
-    spec: &ClusterSpec,
-    manifests: &Manifests,
-    observed: Observed,
-    feature_level: u32,
-) -> Decision {
+/// Another provider of the API prevents the installation, but never removes an installed add-on.
+pub(super) fn decide(spec: &ClusterSpec, manifests: &Manifests, observed: Observed) -> Decision {
     let other = other_provider(manifests, observed.foreign && !spec.addons.take_over);
     let withheld = |advisory| Decision {
+        scope: Scope::Nothing,
         advisory,
-        ..Decision::default()
     };
-    let Some(addon) = &spec.addons.metrics_server else {
-        let lacks_api = spec.nodes.is_some() && other.is_none() && !observed.foreign;
-        return withheld(lacks_api.then(|| missing(feature_level)));
-    };
-    if !addon.enabled {
-        return withheld(None);
+    if spec.addons.metrics_server.is_none() {
+        return withheld((other.is_none() && !observed.foreign).then(missing));
     }
     let stored = manifests.sets.get(METRICS_SERVER);
     if let Some(other) = other.filter(|_| stored.is_none_or(|set| set.objects.is_empty())) {
@@ -83,20 +67,26 @@ pub fn decide(
                 .to_owned(),
         )));
     }
+    if observed.available {
+        return Decision::default();
+    }
+    let text = "metrics-server has no available Pod, so `kubectl top` and autoscaling do not work";
+    let advice = format!(
+        "they start to work with its first Pod; \
+         `khactl kubectl -n {SYSTEM} describe pods -l k8s-app={NAME}` shows its state"
+    );
     Decision {
-        installed: true,
-        registered: observed.available,
-        advisory: (!observed.available).then(|| {
-            advisory(
-                codes::METRICS_API_NOT_REGISTERED,
-                "metrics-server has no available Pod, so `kubectl top` and autoscaling do not work".to_owned(),
-                format!("they start to work with its first Pod; `khactl kubectl -n {SYSTEM} describe pods -l k8s-app={NAME}` shows its state"),
-            )
-        }),
+        scope: Scope::Partial,
+        advisory: Some(advisory(
+            codes::METRICS_API_NOT_REGISTERED,
+            text.to_owned(),
+            advice,
+        )),
     }
 }
 
-/// A set counts until its objects are pruned. Otherwise they would stay behind, as objects that the add-on did not create.
+/// A set counts until its objects are pruned. Otherwise they would stay behind, as objects that
+/// the add-on did not create.
 fn other_provider(manifests: &Manifests, foreign: bool) -> Option<String> {
     let provides = |object: &ObjectRef| match object.kind.as_str() {
         "APIService" => object.name == API_SERVICE,
@@ -112,20 +102,11 @@ fn other_provider(manifests: &Manifests, foreign: bool) -> Option<String> {
         .or_else(|| foreign.then(|| format!("the APIService {API_SERVICE} already exists")))
 }
 
-fn missing(feature_level: u32) -> Problem {
-    let first = if feature_level < 3 {
-        "run `khactl upgrade features`, then "
-    } else {
-        ""
-    };
-    advisory(
-        codes::NO_METRICS_SERVER,
-        "the cluster has no metrics-server, so `kubectl top` and autoscaling do not work"
-            .to_owned(),
-        format!(
-            "{first}add `metricsServer: {{}}` under spec.addons, which restarts nothing; `metricsServer: {{enabled: false}}` declines it"
-        ),
-    )
+fn missing() -> Problem {
+    let text = "the cluster has no metrics-server, so `kubectl top` and autoscaling do not work";
+    let advice = "add `metricsServer: {}` under spec.addons, which restarts nothing; \
+        `metricsServer: {enabled: false}` declines it";
+    advisory(codes::NO_METRICS_SERVER, text.to_owned(), advice.to_owned())
 }
 
 fn advisory(code: &str, text: String, advice: String) -> Problem {

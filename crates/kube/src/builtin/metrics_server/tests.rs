@@ -1,9 +1,10 @@
 use khactl_errors::codes;
 use khactl_model::manifests::{ManifestSet, Manifests};
 
-use super::registration::{Observed, decide, needs_observation, observe};
+use super::registration::{Observed, decide, observe, run};
 use super::*;
-use crate::builtin::{METRICS_API, METRICS_SERVER, addon_objects, images, render};
+use crate::builtin::tests::objects_of;
+use crate::builtin::{Decision, images, render};
 use crate::fixtures::spec;
 use crate::reconcile::SET;
 
@@ -13,13 +14,9 @@ const NODES: &str = "nodes: {bundle: /n}";
 /// The add-on's objects, stored as the set `name`.
 fn stored_as(name: &str) -> Manifests {
     let spec = spec("v1.34.3", "", ON);
-    let inputs = Inputs {
-        spec: &spec,
-        ca_pem: "",
-        nodes: 1,
-    };
+    let objects = objects_of(&ADDON, Inputs::new(&spec));
     let mut manifests = Manifests::default();
-    let rendered = render(METRICS_SERVER, &inputs, &manifests).unwrap();
+    let rendered = render(objects, &manifests).unwrap();
     let set = ManifestSet {
         objects: rendered.package.objects,
         ..ManifestSet::default()
@@ -31,10 +28,14 @@ fn stored_as(name: &str) -> Manifests {
 /// The number of sets that have objects, and the advisory's code.
 fn outcome(rest: &str, manifests: &Manifests, available: bool, foreign: bool) -> (usize, String) {
     let observed = Observed { available, foreign };
-    let decision = decide(&spec("v1.34.3", "", rest), manifests, observed, 3);
-    assert!(!decision.withholds(METRICS_SERVER) || decision.withholds(METRICS_API));
-    let sets = [METRICS_SERVER, METRICS_API].into_iter();
-    let count = sets.filter(|name| !decision.withholds(name)).count();
+    let spec = spec("v1.34.3", "", rest);
+    let decision = decide(&spec, manifests, observed);
+    let mut inputs = Inputs::new(&spec);
+    inputs.scope = decision.scope;
+    let mut sets = ADDON.sets(inputs);
+    sets.retain(|(_, objects)| !objects.is_empty());
+    assert!(sets.last().is_none_or(|(name, _)| *name == METRICS_SERVER));
+    let count = sets.len();
     let code = decision.advisory.map(|found| found.code);
     (count, code.unwrap_or_default())
 }
@@ -69,12 +70,12 @@ fn the_image_follows_the_kubernetes_minor_and_the_repository() {
         assert_eq!(images(&spec(version, "", addons)), [expected]);
     }
     let off = spec("v1.34.3", "", "addons: {metricsServer: {enabled: false}}");
-    assert!(images(&off).is_empty() && addon_objects(METRICS_API, &off).is_empty());
+    assert!(images(&off).is_empty());
 }
 
 #[test]
 fn its_pods_verify_the_kubelets_and_cannot_block_a_drain() {
-    let objects = addon_objects(METRICS_SERVER, &spec("v1.34.3", "", ON));
+    let objects = objects_of(&ADDON, Inputs::new(&spec("v1.34.3", "", ON)));
     let text = json!(objects).to_string();
     for word in ["insecure", "PodDisruptionBudget", "emptyDir", "APIService"] {
         assert!(!text.contains(word), "{word}");
@@ -108,8 +109,8 @@ fn another_provider_prevents_the_installation_but_removes_nothing() {
     assert_eq!(outcome(ON, &stored_as(METRICS_SERVER), true, true).0, 2);
 }
 
-#[test]
-fn only_a_cluster_with_nodes_and_without_any_provider_is_advised() {
+#[tokio::test]
+async fn only_a_cluster_with_nodes_and_without_any_provider_is_advised() {
     let (empty, silent) = (Manifests::default(), (0, String::new()));
     let declined = format!("{NODES}\n  addons: {{metricsServer: {{enabled: false}}}}");
     assert_eq!(
@@ -118,10 +119,12 @@ fn only_a_cluster_with_nodes_and_without_any_provider_is_advised() {
     );
     assert_eq!(outcome(NODES, &empty, true, true), silent);
     assert_eq!(outcome(NODES, &stored_as("mine"), false, false), silent);
+    let (api, server) = crate::fake::start();
     for rest in ["", declined.as_str()] {
-        assert_eq!(outcome(rest, &empty, false, false), silent);
-        assert!(!needs_observation(&spec("v1.34.3", "", rest)));
+        let decision = run(&api, &spec("v1.34.3", "", rest), &empty).await;
+        assert_eq!(decision.unwrap(), Decision::default());
     }
+    assert!(server.lock().unwrap().requests.is_empty());
 }
 
 #[tokio::test]

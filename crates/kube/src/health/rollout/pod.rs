@@ -33,7 +33,7 @@ const START_ERRORS: [&str; 9] = [
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(in crate::health) struct Pod {
+pub(crate) struct Pod {
     metadata: Metadata,
     spec: Spec,
     status: Status,
@@ -141,22 +141,22 @@ impl Pod {
             .then_some(Fault::NotReady { pod, reason })
     }
 
-    pub(in crate::health) fn node(&self) -> &str {
+    pub(crate) fn node(&self) -> &str {
         &self.spec.node_name
     }
 
     /// Whether it runs, or has not yet had the time to start.
-    pub(in crate::health) fn serves(&self, nodes: &BTreeMap<&str, &Node>, now_s: i64) -> bool {
+    pub(crate) fn serves(&self, nodes: &BTreeMap<&str, &Node>, now_s: i64) -> bool {
         !self.is_over() && self.fault(nodes, 2 * GRACE_S, now_s).is_none()
     }
 
     /// Whether NetworkPolicies can apply to it now.
-    pub(in crate::health) fn runs_in_pod_network(&self) -> bool {
+    pub(crate) fn runs_in_pod_network(&self) -> bool {
         !self.spec.host_network && self.status.phase == "Running"
     }
 
     /// As its spec names them. Its status may have any name that the node knows for an image.
-    pub(in crate::health) fn images(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn images(&self) -> impl Iterator<Item = &str> {
         self.spec.containers.iter().map(|it| it.image.as_str())
     }
 

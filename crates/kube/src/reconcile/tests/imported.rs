@@ -1,16 +1,12 @@
 //! The roles and bindings for `kubeadm join`, in a cluster of khactl's and in an imported one.
 
 use super::*;
-use crate::builtin::{Inputs, KUBEADM, render};
+use crate::builtin::{KUBEADM, kubeadm_objects, render};
 
 /// A cluster with the whole set, and the paths of its rules.
 async fn applied() -> (Fixture, Vec<String>) {
-    let inputs = Inputs {
-        spec: &crate::fixtures::spec("v1.34.3", "", ""),
-        ca_pem: "CA",
-        nodes: 0,
-    };
-    let rendered = render(KUBEADM, &inputs, &Manifests::default()).unwrap();
+    let spec = crate::fixtures::spec("v1.34.3", "", "");
+    let rendered = render(kubeadm_objects(&spec, "CA"), &Manifests::default()).unwrap();
     let objects = crate::manifest::unpack(rendered.package.bytes).unwrap();
     let mut fixture = Fixture::new(KUBEADM);
     for name in ["kube-system", "kube-public"] {

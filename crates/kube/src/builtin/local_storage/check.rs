@@ -1,37 +1,34 @@
 //! A Pod claims a volume, and writes to it.
 
 use khactl_errors::codes;
-use khactl_kube::builtin::LOCAL_STORAGE;
-use khactl_kube::storage::{self, LOCAL_CLASS};
 use serde_json::{Value, json};
 
-use super::kubelet::shell;
-use super::pods::{self, Pod};
-use super::report::{Fault, Outcome};
-use super::session::{Session, name_of, retry};
+use super::{ADDON, NAME};
+use crate::check::{Fault, Outcome, Pod, Session, name_of, pods, retry, shell};
+use crate::storage::{self, LOCAL_CLASS};
 
 const CLAIM: &str = "data";
 const WRITER: &str = "writer";
 const SCRIPT: &str = "dd if=/tmp/name of=/data/name conv=fsync && cat /data/name";
 
 /// The Pod runs on the node of one of `clients`, where exec works.
-pub(super) async fn check(session: &Session, clients: &[Pod]) -> Outcome {
+pub(super) async fn volume(session: &Session, clients: &[Pod]) -> Outcome {
     let classes = match retry(session.timeout, || storage::classes(&session.api)).await {
         Ok(classes) => classes,
         Err(error) => return fault(format!("the classes cannot be read: {error}")).into(),
     };
-    let spec = session.cluster.spec.as_ref();
-    let has_addon = spec.is_some_and(|spec| spec.addons.has_local_storage());
-    let Some(class) = choose(&classes, has_addon) else {
+    let Some(class) = choose(&classes, session.has(&ADDON)) else {
         return Outcome::skipped(
-            "the cluster has neither spec.addons.localStorage nor a default StorageClass that deletes its volumes",
+            "the cluster has neither spec.addons.localStorage nor a default StorageClass that \
+             deletes its volumes",
         );
     };
     let detail = format!("a Pod writes to a volume of the class {class}");
     Outcome::of([write(session, clients, class).await], detail)
 }
 
-/// A class that retains its volumes would keep one from every run, and one without a provisioner would use up a prepared disk.
+/// A class that retains its volumes would keep one from every run, and one without a
+/// provisioner would use up a prepared disk.
 fn choose(classes: &[Value], has_addon: bool) -> Option<&str> {
     classes
         .iter()
@@ -44,7 +41,11 @@ fn choose(classes: &[Value], has_addon: bool) -> Option<&str> {
 async fn write(session: &Session, clients: &[Pod], class: &str) -> Result<(), Fault> {
     let claim = json!({
         "metadata": {"name": CLAIM},
-        "spec": {"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+        "spec": {
+            "storageClassName": class,
+            "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": "1Gi"}},
+        },
     });
     let created = session.create("persistentvolumeclaims", &claim).await;
     created.map_err(|error| fault(format!("the claim cannot be created: {error}")))?;
@@ -77,7 +78,8 @@ async fn write(session: &Session, clients: &[Pod], class: &str) -> Result<(), Fa
 
 fn fault(cause: String) -> Fault {
     let advice = format!(
-        "see `khactl status`, and your storage driver's log or `kubectl -n kube-system logs deployment/{LOCAL_STORAGE}`"
+        "see `khactl status`, and your storage driver's log or \
+         `kubectl -n kube-system logs deployment/{NAME}`"
     );
     Fault::new(codes::CHECK_VOLUME_FAILED, cause, &advice)
 }
@@ -89,7 +91,8 @@ mod tests {
     #[test]
     fn the_default_class_is_tried_unless_it_would_keep_the_volume() {
         let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
-        let class = |policy: &str| json!({"metadata": {"name": "ceph", "annotations": annotations}, "reclaimPolicy": policy});
+        let metadata = json!({"name": "ceph", "annotations": annotations});
+        let class = |policy: &str| json!({"metadata": metadata, "reclaimPolicy": policy});
         assert_eq!(choose(&[class("Delete")], true), Some("ceph"));
         assert_eq!(choose(&[class("Retain")], true), Some(LOCAL_CLASS));
         assert_eq!(choose(&[class("Retain")], false), None);

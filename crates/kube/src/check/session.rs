@@ -1,24 +1,18 @@
 //! What all checks share: access to the cluster, and a temporary namespace.
 
-use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use khactl_errors::codes;
-use khactl_kube::{Api, ApiError, check};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::status::ClusterStatus;
-use khactl_proto::v1::{KubeconfigRequest, ReadConfigRequest};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::report::{Fault, Outcome};
-use super::{CONTEXT, CheckArgs};
-use crate::commands::{input, status};
-use crate::connection::Agent;
-use crate::failure::Failure;
-use crate::refusal::failure;
+use super::{Fault, Outcome};
+use crate::builtin::Addon;
+use crate::timestamp::Time;
+use crate::{Api, ApiError, check};
 
 const NAMESPACES: &str = "/api/v1/namespaces";
 const PREFIX: &str = "khactl-check-";
@@ -29,109 +23,73 @@ const LIFETIME_MIN_S: u64 = 3_600;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// What the agent tells about the cluster.
-pub(super) struct Cluster {
-    pub(super) status: ClusterStatus,
+pub struct Cluster {
+    pub status: ClusterStatus,
     /// `None` if the caller has brought a kubeconfig and may not read the spec.
-    pub(super) spec: Option<ClusterSpec>,
-    pub(super) kubeconfig: String,
-    pub(super) is_callers_kubeconfig: bool,
+    pub spec: Option<ClusterSpec>,
+    pub kubeconfig: String,
+    pub is_callers_kubeconfig: bool,
 }
 
-impl Cluster {
-    pub(super) async fn read(
-        agent: &Agent,
-        file: Option<&Path>,
-        timeout: Duration,
-    ) -> Result<Self, Failure> {
-        let issue = |host| issue_kubeconfig(host, lifetime_s(timeout));
-        let kubeconfig = match file {
-            Some(path) => input::text(path)?,
-            None => agent.read(CONTEXT, issue).await?,
-        };
-        let status = status::read(agent).await?;
-        let spec = match agent.read(CONTEXT, read_spec).await {
-            Err(_) if file.is_some() => None,
-            read => read?,
-        };
-        Ok(Self {
-            status,
-            spec,
-            kubeconfig,
-            is_callers_kubeconfig: file.is_some(),
-        })
-    }
-}
-
-/// No run lasts this long. It is the certificate's lifetime, and the age from which a namespace counts as abandoned.
-fn lifetime_s(timeout: Duration) -> u64 {
+/// No run lasts this long. It is the certificate's lifetime, and the age from which a namespace
+/// counts as abandoned.
+pub fn lifetime_s(timeout: Duration) -> u64 {
     LIFETIME_MIN_S.max(timeout.as_secs() * 15)
 }
 
-async fn issue_kubeconfig(agent: Agent, seconds: u64) -> Result<String, Failure> {
-    let request = KubeconfigRequest {
-        ttl_ms: seconds * 1_000,
-        masters: true,
-        ..KubeconfigRequest::default()
-    };
-    let answer = agent.connect().await?.kubeconfig(request).await;
-    let answer = answer.map_err(|status| failure(&agent, CONTEXT, &status))?;
-    Ok(answer.into_inner().yaml)
-}
-
-async fn read_spec(agent: Agent) -> Result<Option<ClusterSpec>, Failure> {
-    let mut client = agent.connect().await?;
-    let answer = client.read_config(ReadConfigRequest {}).await;
-    let answer = answer.map_err(|status| failure(&agent, CONTEXT, &status))?;
-    let active = answer.into_inner().revisions.pop();
-    Ok(active.and_then(|revision| ClusterSpec::read_fields(&revision.yaml).ok()))
-}
-
-/// How long to try to reach the API at first. On a busy host, one attempt to connect can time out.
+/// How long to try to reach the API at first. On a busy host, one attempt can time out.
 const FIRST_ANSWER_MAX: Duration = Duration::from_secs(15);
 
-pub(super) struct Session {
-    pub(super) cluster: Cluster,
-    pub(super) api: Api,
-    pub(super) image: Option<String>,
-    pub(super) timeout: Duration,
+pub struct Session {
+    pub cluster: Cluster,
+    pub api: Api,
+    /// The BusyBox image for the Pods.
+    pub(super) image: String,
+    pub timeout: Duration,
     namespace: Value,
 }
 
 impl Session {
     /// Creates the namespace.
-    pub(super) async fn open(cluster: Cluster, args: &CheckArgs) -> Result<Self, ApiError> {
+    pub async fn open(
+        cluster: Cluster,
+        image: String,
+        timeout: Duration,
+    ) -> Result<Self, ApiError> {
         let api = Api::from_kubeconfig(&cluster.kubeconfig).await?;
         let labels = json!({LABEL: "true", "pod-security.kubernetes.io/enforce": "restricted"});
-        let annotations = json!({LIFETIME: lifetime_s(args.timeout).to_string()});
-        let namespace = json!({"metadata": {"generateName": PREFIX, "labels": labels, "annotations": annotations}});
+        let annotations = json!({LIFETIME: lifetime_s(timeout).to_string()});
+        let namespace = json!({
+            "metadata": {"generateName": PREFIX, "labels": labels, "annotations": annotations},
+        });
         let attempt = || async {
             match check::create(&api, NAMESPACES, &namespace).await {
                 Err(error @ ApiError::Unreachable(_)) => Err(error),
                 answer => Ok(answer),
             }
         };
-        let namespace = retry(args.timeout.min(FIRST_ANSWER_MAX), attempt).await??;
+        let namespace = retry(timeout.min(FIRST_ANSWER_MAX), attempt).await??;
         Ok(Self {
             cluster,
             api,
-            image: args.image.clone(),
-            timeout: args.timeout,
+            image,
+            timeout,
             namespace,
         })
     }
 
     /// The path of a core resource in the namespace, such as `pods` or `pods/NAME`.
-    pub(super) fn path(&self, resource: &str) -> String {
+    pub fn path(&self, resource: &str) -> String {
         format!("{}/{resource}", path_of(&self.namespace))
     }
 
     /// Creates a named object of a core resource in the namespace, unless an earlier attempt has.
-    pub(super) async fn create(&self, resource: &str, object: &Value) -> Result<(), ApiError> {
+    pub async fn create(&self, resource: &str, object: &Value) -> Result<(), ApiError> {
         self.create_in("/api/v1", resource, object).await
     }
 
     /// The same for the API group at a path.
-    pub(super) async fn create_in(
+    pub async fn create_in(
         &self,
         group: &str,
         resource: &str,
@@ -147,14 +105,21 @@ impl Session {
         retry(self.timeout, attempt).await
     }
 
+    /// Whether the spec is known, and enables the add-on.
+    pub(crate) fn has(&self, addon: &Addon) -> bool {
+        let spec = self.cluster.spec.as_ref();
+        spec.is_some_and(|spec| addon.is_enabled(spec))
+    }
+
     /// Whether the API says that there is no object at a path.
-    pub(super) async fn lacks(&self, path: &str) -> bool {
+    pub async fn lacks(&self, path: &str) -> bool {
         let found = self.api.get(path).await;
         found.is_err_and(|error| error.code() == Some(404))
     }
 
-    /// Deletes the namespace, and those of runs that were killed. Kubernetes removes their contents in the background.
-    pub(super) async fn close(&self) -> Outcome {
+    /// Deletes the namespace, and those of runs that were killed. Kubernetes removes their contents
+    /// in the background.
+    pub async fn close(&self) -> Outcome {
         let own = path_of(&self.namespace);
         if let Err(error) = retry(self.timeout, || check::delete(&self.api, &own)).await {
             return self.left_behind(&error.to_string()).into();
@@ -173,15 +138,16 @@ impl Session {
         }
     }
 
-    pub(super) fn left_behind(&self, cause: &str) -> Fault {
+    pub fn left_behind(&self, cause: &str) -> Fault {
         let name = name_of(&self.namespace);
         let advice = format!("run `kubectl delete --ignore-not-found namespace {name}`");
         Fault::new(codes::CHECK_NOT_CLEANED_UP, cause, &advice)
     }
 }
 
-/// Repeats an attempt until it succeeds or `within` has passed. It cancels none, so that the error is a real one.
-pub(super) async fn retry<T, E, F>(within: Duration, attempt: impl Fn() -> F) -> Result<T, E>
+/// Repeats an attempt until it succeeds or `within` has passed. It cancels none, so that the error
+/// is a real one.
+pub async fn retry<T, E, F>(within: Duration, attempt: impl Fn() -> F) -> Result<T, E>
 where
     F: Future<Output = Result<T, E>>,
 {
@@ -199,12 +165,12 @@ where
     }
 }
 
-pub(super) fn name_of(object: &Value) -> &str {
+pub fn name_of(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
 /// The elements of a JSON array; none if it is absent.
-pub(super) fn items(array: &Value) -> impl Iterator<Item = &Value> {
+pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
@@ -216,7 +182,7 @@ fn path_of(namespace: &Value) -> String {
 fn is_abandoned(other: &Value, own: &Value) -> bool {
     let created = |namespace: &Value| {
         let text = namespace["metadata"]["creationTimestamp"].as_str()?;
-        text.parse().ok().map(Timestamp::as_second)
+        Some(Time::try_from(text.to_owned()).ok()?.0)
     };
     let times = created(other).zip(created(own));
     let stated = other["metadata"]["annotations"][LIFETIME].as_str();
@@ -231,7 +197,10 @@ mod tests {
 
     #[test]
     fn only_an_old_namespace_of_a_check_is_abandoned() {
-        let at = |name: &str, time: &str| json!({"metadata": {"name": name, "creationTimestamp": format!("2027-01-01T{time}:00Z")}});
+        let at = |name: &str, time: &str| {
+            let created = format!("2027-01-01T{time}:00Z");
+            json!({"metadata": {"name": name, "creationTimestamp": created}})
+        };
         let own = at("khactl-check-a", "12:00");
         assert!(is_abandoned(&at("khactl-check-b", "10:59"), &own));
         for time in ["11:01", "14:00", "unreadable"] {

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use khactl_errors::codes;
-use khactl_model::spec::{ClusterSpec, PodNetwork};
+use khactl_model::spec::PodNetwork;
 use khactl_model::status::Problem;
 
-use super::rollout::pod::Pod;
-use super::{how_to_add, problem};
-use crate::builtin::NETWORK_POLICY;
-use crate::builtin::network_policy::{FORMER_RELEASE, image};
+use super::{FORMER_RELEASE, NAME, ORIGIN, RELEASE};
+use crate::builtin::Survey;
+use crate::builtin::workload::mirrored;
+use crate::health::{Pod, how_to_add, problem};
 use crate::node::{Node, pods_path};
 use crate::{Api, ApiError};
 
@@ -17,15 +17,9 @@ const POLICIES: &str = "/apis/networking.k8s.io/v1/networkpolicies";
 const SYSTEM_PODS: &str = "/api/v1/namespaces/kube-system/pods";
 const DECLINE: &str = "to do without NetworkPolicies, set `networkPolicy: {enabled: false}`";
 
-/// Why the cluster's policies are not enforced, unless its spec declines the add-on. `now_s` is
-/// Unix time.
-pub async fn unenforced_policies(
-    api: &Api,
-    spec: &ClusterSpec,
-    level: u32,
-    nodes: &[Node],
-    now_s: i64,
-) -> Result<Vec<Problem>, ApiError> {
+/// Why the cluster's policies are not enforced, unless its spec declines the add-on.
+pub(super) async fn unenforced_policies(survey: Survey<'_>) -> Result<Vec<Problem>, ApiError> {
+    let (api, spec) = (survey.api, survey.spec);
     let addon = spec.addons.network_policy.as_ref();
     let network = spec.nodes.as_ref().map(|nodes| nodes.network);
     if network != Some(PodNetwork::Builtin) || addon.is_some_and(|addon| !addon.enabled) {
@@ -43,13 +37,13 @@ pub async fn unenforced_policies(
         );
         let advice = format!(
             "{}; every policy in `kubectl get networkpolicies -A` then takes effect; {DECLINE}",
-            how_to_add("networkPolicy", level)
+            how_to_add("networkPolicy")
         );
         return Ok(vec![finding("add-on", text, advice)]);
     };
-    let path = format!("{SYSTEM_PODS}?labelSelector=k8s-app%3D{NETWORK_POLICY}");
+    let path = format!("{SYSTEM_PODS}?labelSelector=k8s-app%3D{NAME}");
     let pods: Vec<Pod> = api.list(&path).await?;
-    let mut findings = Vec::from_iter(open_node(api, &pods, nodes, now_s).await?);
+    let mut findings = Vec::from_iter(open_node(api, &pods, survey.nodes, survey.now_s).await?);
     let is_former = |image: &str| image.ends_with(FORMER_RELEASE);
     if addon.image.is_none() && pods.iter().flat_map(Pod::images).any(is_former) {
         let text = format!(
@@ -59,7 +53,7 @@ pub async fn unenforced_policies(
         let advice = format!(
             "set `image: {}` under spec.addons.networkPolicy with `khactl config edit`; if the \
              nodes cannot pull it, give them a node bundle with that image instead",
-            image(spec)
+            mirrored(spec, ORIGIN, RELEASE)
         );
         findings.push(finding("release", text, advice));
     }
@@ -92,7 +86,7 @@ async fn open_node(
                 ready.len()
             );
             let advice = format!(
-                "`kubectl -n kube-system describe pods -l k8s-app={NETWORK_POLICY}` shows why; \
+                "`kubectl -n kube-system describe pods -l k8s-app={NAME}` shows why; \
                  {DECLINE}"
             );
             return Ok(Some(finding("nodes", text, advice)));
@@ -164,7 +158,13 @@ mod tests {
             let nodes = [serde_json::from_value(node).unwrap()];
             let section = format!("nodes: {{bundle: /n, network: {}}}", self.network);
             let spec = spec("v1.34.3", "", &format!("{section}\n  addons: {{{addons}}}"));
-            let found = unenforced_policies(&api, &spec, 7, &nodes, self.age_s).await;
+            let found = unenforced_policies(Survey {
+                api: &api,
+                spec: &spec,
+                nodes: &nodes,
+                now_s: self.age_s,
+            })
+            .await;
             let subjects: Vec<_> = found.unwrap().into_iter().map(|it| it.subject).collect();
             subjects.join(" ")
         }

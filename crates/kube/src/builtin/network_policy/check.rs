@@ -4,23 +4,20 @@ use std::net::{IpAddr, SocketAddr};
 
 use futures::future::try_join_all;
 use khactl_errors::codes;
-use khactl_kube::builtin::NETWORK_POLICY;
 use serde_json::json;
 
-use super::kubelet::shell;
-use super::pods::{self, APP, PORT, Pod, nodes_of};
-use super::report::{Fault, Outcome};
-use super::session::{Session, retry};
-use super::traffic::GET;
+use super::{ADDON, NAME};
+use crate::check::pods::{self, APP, GET, PORT, nodes_of};
+use crate::check::{Fault, Outcome, Pod, Session, retry, shell};
 
 const CLIENT: &str = "client";
 const BLOCKED: &str = "blocked";
 
-/// The policies stay, so no later check can connect to `servers`, of which there must be at least one.
-pub(super) async fn check(session: &Session, servers: &[Pod]) -> Outcome {
-    let daemon_set = format!("/apis/apps/v1/namespaces/kube-system/daemonsets/{NETWORK_POLICY}");
+/// The policies stay, so no later check can connect to `servers`.
+pub(super) async fn policies(session: &Session, servers: &[Pod]) -> Outcome {
+    let daemon_set = format!("/apis/apps/v1/namespaces/kube-system/daemonsets/{NAME}");
     let enabled = match &session.cluster.spec {
-        Some(spec) => spec.addons.has_network_policy(),
+        Some(spec) => ADDON.is_enabled(spec),
         None => !session.lacks(&daemon_set).await,
     };
     if !enabled {
@@ -41,7 +38,8 @@ async fn block_and_allow(session: &Session, servers: &[Pod]) -> Result<(), Fault
     let client = &pods::run(session, node, object).await?;
     let from_client = json!([{"from": [{"podSelector": {"matchLabels": {"app": CLIENT}}}]}]);
     for (name, ingress, allowed) in [("deny", json!([]), false), ("allow", from_client, true)] {
-        let policy = json!({"metadata": {"name": name}, "spec": {"podSelector": {"matchLabels": {"app": APP}}, "ingress": ingress}});
+        let spec = json!({"podSelector": {"matchLabels": {"app": APP}}, "ingress": ingress});
+        let policy = json!({"metadata": {"name": name}, "spec": spec});
         let created = session
             .create_in("/apis/networking.k8s.io/v1", "networkpolicies", &policy)
             .await;
@@ -84,9 +82,7 @@ fn verdict(to: &Pod, allowed: bool, output: &str) -> Result<(), Fault> {
 }
 
 fn fault(cause: String) -> Fault {
-    let advice = format!(
-        "see `khactl status` and `kubectl -n kube-system logs -l k8s-app={NETWORK_POLICY}`"
-    );
+    let advice = format!("see `khactl status` and `kubectl -n kube-system logs -l k8s-app={NAME}`");
     Fault::new(codes::CHECK_POLICY_FAILED, cause, &advice)
 }
 

@@ -3,17 +3,14 @@
 use futures::future::join_all;
 use khactl_errors::codes;
 
-use super::pods::{Pod, nodes_of};
-use super::report::{Fault, Outcome};
-use super::session::{Session, retry};
+use super::ADDON;
+use crate::check::pods::nodes_of;
+use crate::check::{Fault, Outcome, Pod, Session, retry};
 
 const REGISTRATION: &str = "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.metrics.k8s.io";
 
-pub(super) async fn check(session: &Session, pods: &[Pod]) -> Outcome {
-    let spec = session.cluster.spec.as_ref();
-    let addon = spec.and_then(|spec| spec.addons.metrics_server.as_ref());
-    let enabled = addon.is_some_and(|addon| addon.enabled);
-    if !enabled && session.lacks(REGISTRATION).await {
+pub(super) async fn metrics(session: &Session, pods: &[Pod]) -> Outcome {
+    if !session.has(&ADDON) && session.lacks(REGISTRATION).await {
         return Outcome::skipped("the metrics API is not enabled");
     }
     let trials = pods
@@ -29,7 +26,8 @@ async fn read(session: &Session, node: &str) -> Result<(), Fault> {
         Fault::new(
             codes::CHECK_METRICS_FAILED,
             format!("{node} has no metrics: {}", error.to_string().trim()),
-            "if the node is new, try again in a minute; otherwise see `khactl status` and metrics-server's log, and allow 10250/tcp between all nodes",
+            "if the node is new, try again in a minute; otherwise see `khactl status` and \
+             metrics-server's log, and allow 10250/tcp between all nodes",
         )
     })
 }
