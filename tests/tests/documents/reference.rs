@@ -126,9 +126,14 @@ fn spec_reference_is_current() {
         "limits, allowed values and defaults against khactl. For completion and validation in an editor, save the schema next to the spec and start the spec with:\n\n",
         "```yaml\n# yaml-language-server: $schema=cluster.schema.json\n```\n\n",
         "Some values have [other accepted forms](../operating/changing-the-spec.md#accepted-forms). A field without a value has its default, and causes a warning.\n\n\
-         Unknown fields are errors. `khactl config validate -f cluster.yaml` reports all errors in a file, each with its line and column. For the fields that can change ",
-        "in a running cluster, see [Changing the spec](../operating/changing-the-spec.md).\n\n",
-        "\"Level\" is the [feature level](../operating/upgrade-notes.md#feature-levels) that a field requires. Without one, the level of its section applies. A new cluster has the highest level.\n",
+         Unknown fields are errors. `khactl config validate -f cluster.yaml` reports all errors \
+         in a file, each with its line and column.\n\n",
+        "\"Change\" is what [changing the field](../operating/changing-the-spec.md) does in a \
+         running cluster: `live` needs no rolling update, `rolling` restarts the affected \
+         components one host at a time, `drain` drains and updates the affected nodes, and \
+         `fixed` is refused. \"Level\" is the \
+         [feature level](../operating/upgrade-notes.md#feature-levels) that a field requires, if \
+         it is above 6. Where either is empty, that of the field's section applies.\n",
     ));
     // All probes have the same fields, so they are documented once.
     let mut probe = None;
@@ -289,8 +294,9 @@ fn table(arguments: &[&Arg]) -> String {
 /// Renders the table of a section's fields.
 fn fields(section: &SpecField<'_>) -> String {
     let required = &section.schema["required"];
-    let mut table =
-        String::from("| Field | Description | Values | Default | Level |\n|---|---|---|---|---|\n");
+    let mut table = String::from(
+        "| Field | Description | Values | Default | Change | Level |\n|---|---|---|---|---|---|\n",
+    );
     for field in section.fields() {
         let name = field.path.last().expect("a name");
         let needed = required
@@ -304,8 +310,9 @@ fn fields(section: &SpecField<'_>) -> String {
         let (description, level) = split_level(&cell(&text(&field.schema, "description")));
         let _ = writeln!(
             table,
-            "| `{name}` | {description} | {} | {default} | {level} |",
-            cell(&values(&field))
+            "| `{name}` | {description} | {} | {default} | {} | {level} |",
+            cell(&values(&field)),
+            field.schema["x-change"].as_str().unwrap_or_default()
         );
     }
     table
@@ -347,9 +354,6 @@ fn value(schema: &Value) -> String {
             .collect::<Vec<_>>()
             .join(", ")
     };
-    if let Some(only) = schema.get("const") {
-        return format!("`{}`", plain(only));
-    }
     match schema["type"].as_str() {
         _ if schema["enum"].is_array() => quoted("enum"),
         Some("integer") if schema["maximum"].is_null() => format!("{} or more", schema["minimum"]),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use khactl_model::spec::{ClusterSpec, Code, Problem, json_schema};
+use khactl_model::spec::{ClusterSpec, Code, LeaderElection, Problem, json_schema};
 use serde_json::{Value, json};
 
 /// A name that resembles no field, so that the parser lists the valid ones instead of suggesting one.
@@ -245,7 +245,7 @@ fn schema_defaults_match_the_parser() {
     let mut filled_in = serde_json::to_value(&spec).expect("a spec is JSON");
     // This default is not stored, so that it can follow upstream.
     filled_in["spec"]["addons"]["imageRepository"] = spec.addons.repository().into();
-    // These defaults are not stored either, because agents at feature level 0 could not read them.
+    // These defaults are not stored either.
     filled_in["spec"]["vip"]["mode"] = json!(spec.vip.mode);
     filled_in["spec"]["repair"] = json!(spec.repair);
     filled_in["spec"]["failover"] = json!(spec.failover);
@@ -253,6 +253,10 @@ fn schema_defaults_match_the_parser() {
     filled_in["spec"]["alerts"] = json!(spec.alerts);
     filled_in["spec"]["balancer"]["replayHandshake"] = spec.balancer.replay_handshake.into();
     filled_in["spec"]["controlPlane"]["etcd"]["profile"] = json!(spec.control_plane.etcd.profile);
+    for name in ["controllerManager", "scheduler"] {
+        let election = json!(LeaderElection::default());
+        filled_in["spec"]["controlPlane"][name]["leaderElection"] = election;
+    }
     filled_in["spec"]["backup"]["builtIn"] = spec.has_built_in_backup().into();
     let mut seen = 0;
     for field in SpecField::root(&schema).all() {

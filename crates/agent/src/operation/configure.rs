@@ -129,7 +129,8 @@ pub(crate) async fn apply(
     notes.extend(workload_notes(&present, &next));
     if mode != Mode::Compare {
         refuse(&changes)?;
-        features::require(&member.cluster, CONTEXT, spec_requirement(&next.to_yaml())).await?;
+        let required = spec_requirement(&next.to_yaml());
+        features::require(&member.cluster, CONTEXT, Some(required)).await?;
         crate::pki::company::check_change(CONTEXT, &state, &present, &next)?;
         // Hosts that a rollout has not reached yet still run with older arguments.
         for running in state.older_specs_in_use() {

@@ -93,23 +93,20 @@ async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) -> Arc<Clu
         let count = |snapshot: &Value| snapshot["state"][list].as_object().unwrap().len();
         assert_eq!(count(&snapshot), count(&then), "{list}");
     }
-    let (level, specs, spec_level) = match commit {
-        V0_1 => (0, 3, 0),
-        V0_2 => (1, 2, 1),
-        V0_3 => (2, 1, 1),
-        V0_4 => (3, 1, 1),
-        V0_5 => (4, 1, 1),
-        V0_6 => (5, 1, 4),
-        _ => (6, 1, 6),
+    let (level, specs) = match commit {
+        V0_1 => (0, 3),
+        V0_2 => (1, 2),
+        V0_3 => (2, 1),
+        V0_4 => (3, 1),
+        V0_5 => (4, 1),
+        V0_6 => (5, 1),
+        _ => (6, 1),
     };
     assert_eq!((state.feature_level, state.specs.len()), (level, specs));
     for stored in &state.specs {
         let written = ClusterSpec::parse_stored(&stored.yaml).unwrap().to_yaml();
         assert_eq!(written, &*stored.yaml);
-        assert_eq!(
-            spec_requirement(&written).map_or(0, |found| found.level),
-            spec_level
-        );
+        assert_eq!(spec_requirement(&written).level, 6);
     }
     assert_unseals(&state, &store.sealing_key().await.unwrap());
     state

@@ -2,11 +2,11 @@
 
 use std::net::Ipv6Addr;
 
-use serde::Serialize;
-
 use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::form::text;
 use super::problem::Code;
-use super::tree::Value;
+use super::rule::custom;
+use super::section::{Shape, section};
 use super::{ClusterSpec, scalars};
 
 const PATH: &str = "spec.authentication.oidc";
@@ -14,100 +14,56 @@ const PREFIX: &str = "oidc:";
 /// The API server's limit.
 const ISSUERS_MAX: usize = 64;
 
-/// `spec.authentication`
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct AuthenticationSpec {
-    /// The OpenID Connect providers whose ID tokens the API servers accept. Requires Kubernetes 1.30.
-    pub oidc: Vec<OidcIssuer>,
-}
-
-/// One entry of `spec.authentication.oidc`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(extend("required" = ["issuer", "audiences"])))]
-pub struct OidcIssuer {
-    /// The provider's HTTPS URL, exactly as in the `iss` claim.
-    #[cfg_attr(feature = "schema", schemars(example = &"https://login.example.org"))]
-    pub issuer: String,
-    /// Client IDs. A token must be for one of them. `khactl kubeconfig --oidc` uses the first.
-    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&["kubernetes"]))))]
-    pub audiences: Vec<String>,
-    /// The CA certificates that verify the provider, as PEM. The default is the host's trust store.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(example = &"-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"))]
-    pub ca: Option<String>,
-    /// The claim with the user's name.
-    #[cfg_attr(feature = "schema", schemars(extend("default" = "sub")))]
-    pub username_claim: String,
-    /// The text that is put before the user's name. It may be empty.
-    #[cfg_attr(feature = "schema", schemars(extend("default" = PREFIX)))]
-    pub username_prefix: String,
-    /// The claim with the user's groups.
-    #[cfg_attr(feature = "schema", schemars(extend("default" = "groups")))]
-    pub groups_claim: String,
-    /// The text that is put before each group. It may be empty.
-    #[cfg_attr(feature = "schema", schemars(extend("default" = PREFIX)))]
-    pub groups_prefix: String,
-    /// String claims that a token must have, with their values.
-    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["example.org"]))))]
-    pub required_claims: std::collections::BTreeMap<String, String>,
-    /// The scopes that kubelogin requests besides `openid`.
-    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&["groups"]))))]
-    pub scopes: Vec<String>,
-}
-
-pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> AuthenticationSpec {
-    let section = r.section(spec, "authentication", &["oidc"]);
-    let Some(node) = section.node("oidc") else {
-        return AuthenticationSpec::default();
-    };
-    let items = match &node.value {
-        Value::List(items) => items.as_slice(),
-        _ => std::slice::from_ref(node),
-    };
-    let known = [
-        "issuer",
-        "audiences",
-        "ca",
-        "usernameClaim",
-        "usernamePrefix",
-        "groupsClaim",
-        "groupsPrefix",
-        "requiredClaims",
-        "scopes",
-    ];
-    let oidc = items.iter().enumerate().map(|(index, item)| {
-        let fields = r.entries(Some(item), format!("{PATH}[{index}]"), Some(&known));
-        entry(r, &fields)
-    });
-    AuthenticationSpec {
-        oidc: oidc.collect(),
+section! {
+    /// `spec.authentication`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct AuthenticationSpec {
+        /// The OpenID Connect providers whose ID tokens the API servers accept. Requires Kubernetes
+        /// 1.30.
+        pub oidc: Vec<OidcIssuer> = custom(Shape::of::<OidcIssuer>().list(), |r, section, name| {
+            r.read_items(section, name).unwrap_or_default()
+        }),
     }
 }
 
-fn entry(r: &mut Reader, fields: &Fields<'_>) -> OidcIssuer {
-    let issuer = r.required(fields, "issuer", "Write the provider's URL.", url);
-    let audiences = r.list(fields, "audiences", nonempty).unwrap_or_default();
+section! {
+    /// One entry of `spec.authentication.oidc`.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct OidcIssuer {
+        /// The provider's HTTPS URL, exactly as in the `iss` claim.
+        pub issuer: String =
+            text(url).required("Write the provider's URL.").example("https://login.example.org"),
+        /// Client IDs. A token must be for one of them. `khactl kubeconfig --oidc` uses the first.
+        pub audiences: Vec<String> = text(nonempty).list().shown_required().example("kubernetes"),
+        /// The CA certificates that verify the provider, as PEM. The default is the host's trust
+        /// store.
+        pub ca: Option<String> = text(certificates)
+            .optional()
+            .example("-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"),
+        /// The claim with the user's name.
+        pub username_claim: String = text(nonempty).or("sub".into()),
+        /// The text that is put before the user's name. It may be empty.
+        pub username_prefix: String = text(prefix).or(PREFIX.into()),
+        /// The claim with the user's groups.
+        pub groups_claim: String = text(nonempty).or("groups".into()),
+        /// The text that is put before each group. It may be empty.
+        pub groups_prefix: String = text(prefix).or(PREFIX.into()),
+        /// String claims that a token must have, with their values.
+        pub required_claims: std::collections::BTreeMap<String, String> =
+            text(scalars::text).map_by(nonempty).example("example.org"),
+        /// The scopes that kubelogin requests besides `openid`.
+        pub scopes: Vec<String> = text(nonempty).list().example("groups"),
+    }
+    then require_audience
+}
+
+fn require_audience(r: &mut Reader, fields: &Fields<'_>, read: &mut OidcIssuer) {
     let path = fields.path("audiences");
-    if audiences.is_empty() && !r.is_broken(&path) {
+    if read.audiences.is_empty() && !r.is_broken(&path) {
         r.missing(
             &path,
             "Write the client ID that the provider has for this cluster.",
         );
-    }
-    OidcIssuer {
-        issuer: issuer.unwrap_or_default(),
-        audiences,
-        ca: r.optional(fields, "ca", certificates),
-        username_claim: r.value(fields, "usernameClaim", "sub".to_owned(), nonempty),
-        username_prefix: r.value(fields, "usernamePrefix", PREFIX.to_owned(), prefix),
-        groups_claim: r.value(fields, "groupsClaim", "groups".to_owned(), nonempty),
-        groups_prefix: r.value(fields, "groupsPrefix", PREFIX.to_owned(), prefix),
-        required_claims: r.map(fields, "requiredClaims", nonempty, scalars::text),
-        scopes: r.list(fields, "scopes", nonempty).unwrap_or_default(),
     }
 }
 

@@ -6,69 +6,47 @@ use serde::Serialize;
 
 use super::ClusterSpec;
 use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::form::{flag, number, text};
 use super::problem::Code;
+use super::rule::custom;
 use super::scalars;
 use super::schedule::{self, Schedule};
+use super::section::{Section, Shape, section};
 use super::tree::Node;
 
 /// The name of the built-in target. No target of the spec can have it, because it is no DNS label.
 pub const BUILT_IN: &str = "builtIn";
-const TARGETS_MAX: usize = 8;
-const RECIPIENTS_MAX: usize = 16;
-const DEFAULT_SCHEDULE: &str = "0 */6 * * *";
-const S3_FIELDS: [&str; 6] = [
-    "url",
-    "endpoint",
-    "region",
-    "virtualHosted",
-    "ca",
-    "instanceCredentials",
-];
 
-/// `spec.backup`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(extend("required" = [])))]
-pub struct BackupSpec {
-    /// Whether every control-plane host keeps a continuous backup of the last week in its data
-    /// directory, beside the targets. Requires feature level 7.
-    #[serde(skip_serializing_if = "Clone::clone")]
-    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
-    pub built_in: bool,
-    /// The age public keys that backups are encrypted to; required with `targets`. Keep at least
-    /// one private key outside the cluster.
-    pub recipients: Vec<String>,
-    /// When to take a full backup: a cron expression in UTC, with an optional leading field for seconds.
-    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"@daily", extend("default" = DEFAULT_SCHEDULE)))]
-    pub schedule: Schedule,
-    /// Whether to ship changes to the targets every few seconds between full backups.
-    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
-    pub continuous: bool,
-    /// When to restore the newest backup into a throw-away control plane, as a cron expression. If unset, never.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"30 3 * * 0"))]
-    pub drill_schedule: Option<Schedule>,
-    /// Which full backups to keep in each target, each with the changes that follow it.
-    pub retention: RetentionSpec,
-    /// Where to store backups, by name. Each target has either `directory`, with an optional `allHosts`, or `url`, with
-    /// the optional `endpoint`, `region`, `virtualHosted`, `ca` and `instanceCredentials`.
-    #[cfg_attr(feature = "schema", schemars(with = "BTreeMap<String, TargetFields>"))]
-    pub targets: BTreeMap<String, TargetSpec>,
-}
-
-impl Default for BackupSpec {
-    fn default() -> Self {
-        Self {
-            built_in: true,
-            recipients: Vec::new(),
-            schedule: Schedule::parse(DEFAULT_SCHEDULE).expect("the default is valid"),
-            continuous: true,
-            drill_schedule: None,
-            retention: RetentionSpec::default(),
-            targets: BTreeMap::new(),
-        }
+section! {
+    /// `spec.backup`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct BackupSpec {
+        /// Whether every control-plane host keeps a continuous backup of the last week in its data
+        /// directory, beside the targets.
+        pub built_in: bool = flag().or(true).omitted().level(7),
+        /// The age public keys that backups are encrypted to; required with `targets`. Keep at
+        /// least one private key outside the cluster.
+        pub recipients: Vec<String> = text(recipient).list().at_most(16, "recipients"),
+        /// When to take a full backup: a cron expression in UTC, with an optional leading field for
+        /// seconds.
+        pub schedule: Schedule = text(schedule)
+            .or(Schedule::parse("0 */6 * * *").expect("the default is valid"))
+            .example("@daily"),
+        /// Whether to ship changes to the targets every few seconds between full backups.
+        pub continuous: bool = flag().or(true),
+        /// When to restore the newest backup into a throw-away control plane, as a cron expression.
+        /// If unset, never.
+        pub drill_schedule: Option<Schedule> = text(schedule).optional().example("30 3 * * 0"),
+        /// Which full backups to keep in each target, each with the changes that follow it.
+        pub retention: RetentionSpec = custom(Shape::of::<RetentionSpec>(), retention),
+        /// Where to store backups, by name. Each target has either `directory`, with an optional
+        /// `allHosts`, or `url`, with the optional `endpoint`, `region`, `virtualHosted`, `ca` and
+        /// `instanceCredentials`.
+        pub targets: BTreeMap<String, TargetSpec> = custom(target_shape().map(), targets)
+            .at_most(8, "targets")
+            .value_level(7, serde_json::json!({}), "spec.backup without targets"),
     }
+    then check
 }
 
 impl BackupSpec {
@@ -85,37 +63,20 @@ impl ClusterSpec {
     }
 }
 
-/// `spec.backup.retention`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
-pub struct RetentionSpec {
-    /// Keep this many of the newest full backups.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 1000)))]
-    pub count: u32,
-    /// Also keep the last backup of each of this many hours.
-    #[cfg_attr(feature = "schema", schemars(range(min = 0, max = 1000)))]
-    pub hourly: u32,
-    /// Also keep the last backup of each of this many days.
-    #[cfg_attr(feature = "schema", schemars(range(min = 0, max = 1000)))]
-    pub daily: u32,
-    /// Also keep the last backup of each of this many weeks.
-    #[cfg_attr(feature = "schema", schemars(range(min = 0, max = 1000)))]
-    pub weekly: u32,
-    /// Also keep the last backup of each of this many months.
-    #[cfg_attr(feature = "schema", schemars(range(min = 0, max = 1000)))]
-    pub monthly: u32,
-}
-
-impl Default for RetentionSpec {
-    fn default() -> Self {
-        Self {
-            count: 8,
-            hourly: 0,
-            daily: 7,
-            weekly: 4,
-            monthly: 6,
-        }
+section! {
+    /// `spec.backup.retention`
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct RetentionSpec {
+        /// Keep this many of the newest full backups.
+        pub count: u32 = number("a backup count", 1..=1000).or(8),
+        /// Also keep the last backup of each of this many hours.
+        pub hourly: u32 = number("a backup count", 0..=1000).or(0),
+        /// Also keep the last backup of each of this many days.
+        pub daily: u32 = number("a backup count", 0..=1000).or(7),
+        /// Also keep the last backup of each of this many weeks.
+        pub weekly: u32 = number("a backup count", 0..=1000).or(4),
+        /// Also keep the last backup of each of this many months.
+        pub monthly: u32 = number("a backup count", 0..=1000).or(6),
     }
 }
 
@@ -127,49 +88,39 @@ pub enum TargetSpec {
     S3(S3Spec),
 }
 
-/// A directory on control-plane hosts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(extend("required" = ["directory"])))]
-pub struct DirectorySpec {
-    /// An absolute path on the host that takes the backups.
-    pub directory: String,
-    /// Whether every control-plane host keeps a copy in its own directory of that path.
-    pub all_hosts: bool,
+section! {
+    /// A directory on control-plane hosts.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct DirectorySpec {
+        /// An absolute path on the host that takes the backups.
+        pub directory: String = text(scalars::absolute_path)
+            .required("Write an absolute path, for example /var/backups/khactl."),
+        /// Whether every control-plane host keeps a copy in its own directory of that path.
+        pub all_hosts: bool = flag().or(false),
+    }
 }
 
-/// A bucket of an S3-compatible service.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(extend("required" = ["url"])))]
-pub struct S3Spec {
-    /// `s3://BUCKET/PREFIX`.
-    pub url: String,
-    /// The URL of the service. If unset, Amazon S3.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub endpoint: Option<String>,
-    /// The region. If unset, us-east-1.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub region: Option<String>,
-    /// Whether the bucket is addressed as part of the host name.
-    pub virtual_hosted: bool,
-    /// A private CA for the endpoint, as PEM text.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ca: Option<String>,
-    /// Whether to get credentials from the cloud metadata service.
-    pub instance_credentials: bool,
+section! {
+    /// A bucket of an S3-compatible service.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct S3Spec {
+        /// `s3://BUCKET/PREFIX`.
+        pub url: String = text(bucket_url).required("Write s3://BUCKET/PREFIX."),
+        /// The URL of the service. If unset, Amazon S3.
+        pub endpoint: Option<String> = text(endpoint).optional(),
+        /// The region. If unset, us-east-1.
+        pub region: Option<String> = text(scalars::text).optional(),
+        /// Whether the bucket is addressed as part of the host name.
+        pub virtual_hosted: bool = flag().or(false),
+        /// A private CA for the endpoint, as PEM text.
+        pub ca: Option<String> = text(certificate).optional(),
+        /// Whether to get credentials from the cloud metadata service.
+        pub instance_credentials: bool = flag().or(false),
+    }
 }
 
-/// Either kind of target.
-#[cfg(feature = "schema")]
-#[derive(schemars::JsonSchema)]
-#[schemars(untagged)]
-#[expect(dead_code, reason = "only its schema is used")]
-enum TargetFields {
-    Directory(DirectorySpec),
-    S3(S3Spec),
+fn target_shape() -> Shape {
+    Shape::Either(vec![Shape::of::<DirectorySpec>(), Shape::of::<S3Spec>()])
 }
 
 impl TargetSpec {
@@ -195,66 +146,26 @@ impl TargetSpec {
     }
 }
 
-pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<BackupSpec> {
-    let known = [
-        "builtIn",
-        "recipients",
-        "schedule",
-        "continuous",
-        "drillSchedule",
-        "retention",
-        "targets",
-    ];
-    let backup = r.section(spec, "backup", &known);
-    if !spec.has("backup") {
-        return None;
-    }
-    let default = BackupSpec::default();
-    let read = BackupSpec {
-        built_in: r.value(&backup, "builtIn", default.built_in, scalars::flag),
-        recipients: r.list(&backup, "recipients", recipient).unwrap_or_default(),
-        schedule: r.value(&backup, "schedule", default.schedule, schedule),
-        continuous: r.value(&backup, "continuous", true, scalars::flag),
-        drill_schedule: r.optional(&backup, "drillSchedule", schedule),
-        retention: retention(r, &backup),
-        targets: targets(r, &backup),
-    };
-    for (name, count, most, example) in [
-        (
+/// Recipients and targets need each other. Only the built-in target needs no recipient.
+fn check(r: &mut Reader, backup: &Fields<'_>, read: &mut BackupSpec) {
+    let (name, advice) = match (read.recipients.is_empty(), read.targets.is_empty()) {
+        (true, false) => (
             "recipients",
-            read.recipients.len(),
-            RECIPIENTS_MAX,
             "Add the public key that `age-keygen` prints, for example [age1...].",
         ),
-        (
+        (false, true) => (
             "targets",
-            read.targets.len(),
-            TARGETS_MAX,
             "Add one, for example hosts: {directory: /var/backups/khactl, allHosts: true}.",
         ),
-    ] {
-        let path = backup.path(name);
-        // Each of the two needs the other. Only the built-in target needs no recipient.
-        let is_needed = !(read.recipients.is_empty() && read.targets.is_empty());
-        if count == 0 && is_needed && !r.is_broken(&path) {
-            r.missing(&path, example);
-        } else if count > most {
-            let message = format!("there are {count} {name}");
-            r.problem(
-                &path,
-                Code::OutOfRange,
-                message,
-                format!("Keep at most {most}."),
-            );
-        }
+        _ => return,
+    };
+    if !r.is_broken(&backup.path(name)) {
+        r.missing(&backup.path(name), advice);
     }
-    Some(read)
 }
 
-fn retention(r: &mut Reader, backup: &Fields<'_>) -> RetentionSpec {
-    let known = ["count", "hourly", "daily", "weekly", "monthly"];
-    let default = RetentionSpec::default();
-    if let Some(text) = backup.node("retention").and_then(Node::text) {
+fn retention(r: &mut Reader, backup: &Fields<'_>, name: &str) -> RetentionSpec {
+    if let Some(text) = backup.node(name).and_then(Node::text) {
         let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
         let number = digits.parse::<u16>().unwrap_or(14);
         let advice = format!(
@@ -262,25 +173,17 @@ fn retention(r: &mut Reader, backup: &Fields<'_>) -> RetentionSpec {
              The other rules keep their defaults."
         );
         let refusal = Refusal::malformed("does not say which backups to keep", advice);
-        r.refuse(&backup.path("retention"), text, refusal);
-        return default;
+        r.refuse(&backup.path(name), text, refusal);
+        return RetentionSpec::default();
     }
-    let section = r.section(backup, "retention", &known);
-    let from = |least: u32| scalars::number("a backup count", least..=1000);
-    RetentionSpec {
-        count: r.value(&section, "count", default.count, from(1)),
-        hourly: r.value(&section, "hourly", default.hourly, from(0)),
-        daily: r.value(&section, "daily", default.daily, from(0)),
-        weekly: r.value(&section, "weekly", default.weekly, from(0)),
-        monthly: r.value(&section, "monthly", default.monthly, from(0)),
-    }
+    r.read(backup, name)
 }
 
-fn targets(r: &mut Reader, backup: &Fields<'_>) -> BTreeMap<String, TargetSpec> {
-    let known = [&["directory", "allHosts"][..], &S3_FIELDS].concat();
+fn targets(r: &mut Reader, backup: &Fields<'_>, field: &str) -> BTreeMap<String, TargetSpec> {
+    let known = [DirectorySpec::names(), S3Spec::names()].concat();
     let mut read: BTreeMap<String, TargetSpec> = BTreeMap::new();
-    for (name, fields) in r.named_sections(backup, "targets", &known) {
-        let path = backup.path(&format!("targets.{name}"));
+    for (name, fields) in r.named_sections(backup, field, &known) {
+        let path = fields.path.clone();
         if !scalars::is_dns_label(&name) {
             let advice = "Use lower-case letters, digits and dashes, for example offsite.";
             r.problem(
@@ -304,8 +207,9 @@ fn targets(r: &mut Reader, backup: &Fields<'_>) -> BTreeMap<String, TargetSpec> 
 }
 
 fn target(r: &mut Reader, path: &str, fields: &Fields<'_>) -> Option<TargetSpec> {
-    let is_s3 = S3_FIELDS.iter().any(|name| fields.has(name));
-    if is_s3 == (fields.has("directory") || fields.has("allHosts")) {
+    let has_any = |names: Vec<&str>| names.iter().any(|name| fields.has(name));
+    let is_s3 = has_any(S3Spec::names());
+    if is_s3 == has_any(DirectorySpec::names()) {
         if !r.is_broken(path) {
             let advice = "Write either directory: PATH or url: s3://BUCKET/PREFIX, with the fields of that kind.";
             r.problem(
@@ -317,21 +221,13 @@ fn target(r: &mut Reader, path: &str, fields: &Fields<'_>) -> Option<TargetSpec>
         }
         return None;
     }
-    if !is_s3 {
-        let advice = "Write an absolute path, for example /var/backups/khactl.";
-        return Some(TargetSpec::Directory(DirectorySpec {
-            all_hosts: r.value(fields, "allHosts", false, scalars::flag),
-            directory: r.required(fields, "directory", advice, scalars::absolute_path)?,
-        }));
+    if is_s3 {
+        let read = S3Spec::read(r, fields);
+        (!read.url.is_empty()).then_some(TargetSpec::S3(read))
+    } else {
+        let read = DirectorySpec::read(r, fields);
+        (!read.directory.is_empty()).then_some(TargetSpec::Directory(read))
     }
-    Some(TargetSpec::S3(S3Spec {
-        endpoint: r.optional(fields, "endpoint", endpoint),
-        region: r.optional(fields, "region", scalars::text),
-        virtual_hosted: r.value(fields, "virtualHosted", false, scalars::flag),
-        ca: r.optional(fields, "ca", certificate),
-        instance_credentials: r.value(fields, "instanceCredentials", false, scalars::flag),
-        url: r.required(fields, "url", "Write s3://BUCKET/PREFIX.", bucket_url)?,
-    }))
 }
 
 fn checked(

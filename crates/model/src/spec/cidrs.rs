@@ -7,6 +7,8 @@ use serde::{Serialize, Serializer};
 
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::problem::Code;
+use super::rule::Rule;
+use super::section::Shape;
 use super::{AddressPrefix, ClusterSpec, scalars};
 
 /// One or two ranges. Its text is the comma-separated form that Kubernetes takes.
@@ -112,14 +114,20 @@ impl ClusterSpec {
     }
 }
 
+pub(super) fn rule(default: &'static str) -> Rule<Cidrs> {
+    let shape = Shape::Schema(
+        r#"{"type": ["string", "array"], "items": {"type": "string"}, "maxItems": 2}"#,
+    );
+    let cidrs = Cidrs::of_flag(default).expect("the default is valid");
+    Rule::new(shape, cidrs, move |r, network, name| {
+        read(r, network, name, default)
+    })
+    .shown_default(cidrs)
+    .example(default)
+}
+
 /// Reads `a`, `a,b` or `[a, b]`.
-pub(super) fn read(
-    r: &mut Reader,
-    network: &Fields<'_>,
-    name: &str,
-    default: AddressPrefix,
-    example: &'static str,
-) -> Cidrs {
+fn read(r: &mut Reader, network: &Fields<'_>, name: &str, example: &'static str) -> Option<Cidrs> {
     let range = scalars::network(example);
     let ranges = if network.is_list(name) {
         r.list(network, name, range)
@@ -141,8 +149,5 @@ pub(super) fn read(
             "Write the range of the hosts' own IP family first.",
         );
     }
-    read.flatten().unwrap_or(Cidrs {
-        primary: default,
-        secondary: None,
-    })
+    read.flatten()
 }

@@ -1,17 +1,22 @@
-//! The declared cluster: the fields of `cluster.yaml` and their defaults. What may be written in them is in
-//! `reading` (one field) and `validation` (fields against each other).
+//! The top-level sections of `cluster.yaml`, and those of the VIP, the balancer and the control
+//! plane. `reading` and `validation` have the checks that relate their fields.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use khactl_errors::codes;
 use serde::{Serialize, Serializer};
 
+use super::form::{flag, milliseconds, number, port, text, word};
+use super::rule::{Rule, by_name, custom, if_present, nested, nested_without, unless_default};
+use super::section::{Shape, Stored, section};
 use super::{
     AddonsSpec, AddressPrefix, BalancerLimits, Cidrs, Endpoint, EtcdProfile, ExtraArgs, FileSpec,
-    HealthScheme, LeaderElection, Probes,
+    HealthScheme, LeaderElection, Probes, cidrs, extra_args, files, own_arguments, probe_reading,
+    reading, repair, scalars, vip_address, vip_track,
 };
-use crate::component::ComponentName;
+use crate::component::ComponentName::{self, Etcd};
 
 /// The only `apiVersion` there is.
 pub const API_VERSION: &str = "khactl.io/v1alpha1";
@@ -19,96 +24,145 @@ pub const API_VERSION: &str = "khactl.io/v1alpha1";
 pub const KIND: &str = "Cluster";
 /// The default port of the API server and of the balancer.
 pub const API_PORT: u16 = 6443;
+/// The default of `network.clusterDomain`.
+pub(super) const CLUSTER_DOMAIN: &str = "cluster.local";
 
-/// A cluster as its operator declared it, defaults filled in.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterSpec {
-    /// `metadata.name`: a DNS label.
-    pub name: String,
-    /// The floating address.
-    pub vip: VipSpec,
-    /// The load balancer in front of the API servers.
-    pub balancer: BalancerSpec,
-    /// The agents' consensus.
-    pub raft: RaftSpec,
-    /// What runs on the hosts.
-    pub control_plane: ControlPlaneSpec,
-    /// The cluster's own networks.
-    pub network: NetworkSpec,
-    /// `None`: only the built-in backup.
-    pub backup: Option<super::BackupSpec>,
-    /// Automatic repair.
-    pub repair: super::RepairSpec,
-    /// What happens to impaired hosts.
-    pub failover: super::FailoverSpec,
-    /// Where clients reach the API, if not at the first VIP.
-    pub endpoint: Option<Endpoint>,
-    /// What khactl installs in the cluster.
-    pub addons: AddonsSpec,
-    /// `None`: khactl runs no nodes.
-    pub nodes: Option<super::NodesSpec>,
-    /// Configuration files for the components, by name.
-    pub files: BTreeMap<String, FileSpec>,
-    /// How people log in to the API.
-    pub authentication: super::AuthenticationSpec,
-    /// `None`: no list restricts kubelets' certificates, unless the cluster has a company CA.
-    pub serving_certificates: Option<super::ServingCertificatesSpec>,
-    /// Hardening.
-    pub security: super::SecuritySpec,
-    /// Who can scrape the metrics.
-    pub metrics: super::MetricsSpec,
-    /// Where problems are sent.
-    pub alerts: super::AlertsSpec,
+section! {
+    /// A cluster as its operator declared it, defaults filled in.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ClusterSpec {
+        /// `metadata.name`: a DNS label.
+        pub name: String = custom(Shape::Hidden, |_, _, _| String::new()).stored(Stored::Never),
+        /// The virtual IP address (VIP). Required unless `endpoint` is set.
+        pub vip: VipSpec = custom(Shape::of::<VipSpec>(), reading::vip),
+        /// The load balancer in front of the API servers. It runs on every host.
+        pub balancer: BalancerSpec = nested(),
+        /// Raft consensus between the agents.
+        pub raft: RaftSpec = nested()
+            .fixed(
+                codes::RAFT_TIMEOUTS_IMMUTABLE,
+                "agents read the Raft timeouts when they join, and all must use the same values",
+            ),
+        /// The control plane components that run on the hosts.
+        pub control_plane: ControlPlaneSpec = nested()
+            .shown_required()
+            .fixed(
+                codes::FIELD_IMMUTABLE,
+                "certificates or ports depend on it, so it would have to change on every host \
+                 at the same time",
+            ),
+        /// The cluster networks. Only in `managed` mode.
+        #[stored_if(ClusterSpec::is_managed)]
+        pub network: NetworkSpec = nested()
+            .fixed(
+                codes::NETWORKS_IMMUTABLE,
+                "Kubernetes cannot change its networks once Services exist",
+            ),
+        /// Scheduled and continuous backups. Only in `managed` mode.
+        pub backup: Option<super::BackupSpec> = if_present().live(),
+        /// Automatic repair of damaged hosts, and maintenance of etcd.
+        pub repair: super::RepairSpec = nested().omitted().live(),
+        /// The response to hosts that work only in part.
+        pub failover: super::FailoverSpec = nested().omitted().live(),
+        /// The DNS name or address of the API for certificates, kubeconfigs and joins, as `HOST` or
+        /// `HOST:PORT`. The default port is `balancer.port` with a VIP, and `apiServer.port`
+        /// without one. Only in `managed` mode.
+        pub endpoint: Option<Endpoint> =
+            text(super::endpoint::read).optional().example("api.example.org:6443").live(),
+        /// The add-ons, such as CoreDNS and kube-proxy, and the kubelet configuration. Only in
+        /// `managed` mode.
+        pub addons: AddonsSpec = nested().omitted().live(),
+        /// The nodes that khactl runs, and their pod network. Only in `managed` mode.
+        pub nodes: Option<super::NodesSpec> = if_present().live(),
+        /// Files by name, which khad writes to `/var/lib/khactl/pki/COMPONENT/files/NAME` on every
+        /// host. Only in `managed` mode.
+        pub files: BTreeMap<String, FileSpec> =
+            by_name(files::check_name).at_most(32, "files").rolled_out(),
+        /// How people log in to the Kubernetes API. Only in `managed` mode.
+        pub authentication: super::AuthenticationSpec = nested().omitted().rolled_out(),
+        /// The names and addresses for which kubelets' serving certificates are approved. With a
+        /// company CA, none is approved without this section. Only in `managed` mode.
+        pub serving_certificates: Option<super::ServingCertificatesSpec> = if_present().live(),
+        /// Encryption at rest, auditing and other hardening. Only in `managed` mode.
+        pub security: super::SecuritySpec = nested().omitted(),
+        /// The metrics endpoint.
+        pub metrics: super::MetricsSpec = nested().omitted().live(),
+        /// Alerts for sites without Prometheus.
+        pub alerts: super::AlertsSpec = nested().omitted().live(),
+    }
+    then reading::check_spec
 }
 
-/// `spec.vip`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct VipSpec {
-    /// How packets reach the VIP's holder. With `layer2`, the control-plane hosts share the VIP's network. With `routed`, a routing
-    /// daemon or a provider delivers them, and the hosts can be on any subnets. `routed` requires feature level 2.
-    #[serde(skip_serializing_if = "VipMode::is_default")]
-    #[cfg_attr(feature = "schema", schemars(extend("default" = VipMode::default())))]
-    pub mode: VipMode,
-    /// At most one address per IP family, with the prefix length of the hosts' network. The prefix is used to find the
-    /// interface. A routed VIP is a /32 or a /128. Required unless `spec.endpoint` is set.
-    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>", extend("items" = super::schema::strings(&["10.77.0.100/24"]))))]
-    pub addresses: Vec<AddressPrefix>,
-    /// The interface that the VIP is assigned to. `auto` selects the interface whose network contains the VIP, or the loopback
-    /// for a routed VIP.
-    #[cfg_attr(feature = "schema", schemars(with = "String", default, example = &"eth0"))]
-    pub interface: Interface,
-    /// A preset lease duration: `fast` (60 ms) for one switch and idle hosts, `lan` (250 ms) for one site, `wan` (2 s)
-    /// for several sites. After a host fails, the VIP is unavailable for about this long.
-    // `None` if `lease_ms` is set.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(extend("default" = Profile::default())))]
-    pub profile: Option<Profile>,
-    /// The lease duration in milliseconds. An alternative to `profile`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(range(min = 40, max = 2000)))]
-    pub lease_ms: Option<u32>,
-    /// Host names, in order of preference for acquiring the VIP when no host holds it.
-    #[cfg_attr(feature = "schema", schemars(default, extend("items" = super::schema::strings(&["cp1"]))))]
-    pub preference: Vec<String>,
-    /// Whether a preferred host takes the VIP back from another host once it can serve again.
-    #[cfg_attr(feature = "schema", schemars(default))]
-    pub failback: bool,
-    /// A command that the VIP's holder runs and repeats, to move the address through a provider's API.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub on_acquire: Option<super::OnAcquire>,
-    /// Up to 8 addresses on the hosts' own links, which replace the default route's next hops as the evidence that a host reaches
-    /// the clients. They are probed with ARP or neighbor discovery, and one reply is enough. Requires feature level 3.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "schema", schemars(length(max = super::vip_track::ADDRESSES_MAX), extend("items" = super::schema::strings(&["10.77.0.1"]))))]
-    pub track: Vec<IpAddr>,
-    /// Up to 16 TCP ports at the VIP that Services of type `LoadBalancer` can get. The ports of khactl and Kubernetes, including the
-    /// node port range, are refused. Requires feature level 3.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "schema", schemars(length(max = super::service_ports::PORTS_MAX), extend("items" = {"type": "integer", "minimum": 1, "maximum": 65535, "examples": [443]})))]
-    pub service_ports: Vec<u16>,
+impl ClusterSpec {
+    pub(super) fn is_managed(&self) -> bool {
+        self.control_plane.mode == Mode::Managed
+    }
+}
+
+section! {
+    /// `spec.vip`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct VipSpec {
+        /// How packets reach the VIP's holder. With `layer2`, the control-plane hosts share the
+        /// VIP's network. With `routed`, a routing daemon or a provider delivers them, and the
+        /// hosts can be on any subnets.
+        pub mode: VipMode = word("a VIP mode", &[VipMode::Layer2, VipMode::Routed])
+            .or(VipMode::Layer2)
+            .omitted()
+            .live(),
+        /// At most one address per IP family, with the prefix length of the hosts' network. The
+        /// prefix is used to find the interface. A routed VIP is a /32 or a /128. Required unless
+        /// `spec.endpoint` is set.
+        pub addresses: Vec<AddressPrefix> =
+            custom(Shape::Text.list(), vip_address::read).example("10.77.0.100/24").live(),
+        /// The interface that the VIP is assigned to. `auto` selects the interface whose network
+        /// contains the VIP, or the loopback for a routed VIP.
+        pub interface: Interface = text(scalars::interface)
+            .or(Interface::Auto)
+            .example("eth0")
+            .fixed(
+                codes::VIP_INTERFACE_IMMUTABLE,
+                "the VIP cannot move to another interface while a host holds it",
+            ),
+        /// A preset lease duration: `fast` (60 ms) for one switch and idle hosts, `lan` (250 ms)
+        /// for one site, `wan` (2 s) for several sites. After a host fails, the VIP is unavailable
+        /// for about this long.
+        // `None` if `lease_ms` is set.
+        pub profile: Option<Profile> =
+            word("a lease profile", &[Profile::Lan, Profile::Fast, Profile::Wan])
+            .optional()
+            .shown_default(Profile::default())
+            .live(),
+        /// The lease duration in milliseconds. An alternative to `profile`.
+        // The minimum is what a busy host can sustain, and the maximum is T_MAX. Every proposal
+        // carries the duration, so hosts may briefly disagree on it and on the addresses
+        // (docs/internals/lease.md, A5, P5).
+        pub lease_ms: Option<u32> =
+            number("a lease duration in milliseconds", 40..=2000).optional().live(),
+        /// Host names, in order of preference for acquiring the VIP when no host holds it.
+        pub preference: Vec<String> = text(scalars::host_name).list().example("cp1").live(),
+        /// Whether a preferred host takes the VIP back from another host once it can serve again.
+        pub failback: bool = flag().or(false).live(),
+        /// A command that the VIP's holder runs and repeats, to move the address through a
+        /// provider's API.
+        pub on_acquire: Option<super::OnAcquire> = if_present().live(),
+        /// Up to 8 addresses on the hosts' own links, which replace the default route's next hops
+        /// as the evidence that a host reaches the clients. They are probed with ARP or neighbor
+        /// discovery, and one reply is enough.
+        pub track: Vec<IpAddr> = text(vip_track::neighbor)
+            .list()
+            .omitted()
+            .shown_length(None, Some(vip_track::ADDRESSES_MAX))
+            .example("10.77.0.1")
+            .live(),
+        /// Up to 16 TCP ports at the VIP that Services of type `LoadBalancer` can get. The ports of
+        /// khactl and Kubernetes, including the node port range, are refused.
+        pub service_ports: Vec<u16> = port()
+            .list()
+            .omitted()
+            .shown_length(None, Some(super::service_ports::PORTS_MAX))
+            .live(),
+    }
 }
 
 impl VipSpec {
@@ -127,23 +181,12 @@ impl VipSpec {
 /// `spec.vip.mode`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum VipMode {
     /// The holder announces the VIP with ARP and NDP.
     #[default]
     Layer2,
     /// A routing daemon or a provider delivers the VIP.
     Routed,
-}
-
-impl VipMode {
-    #[expect(
-        clippy::trivially_copy_pass_by_ref,
-        reason = "serde passes a reference"
-    )]
-    fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 /// `spec.vip.interface`
@@ -174,7 +217,6 @@ impl Serialize for Interface {
 /// `spec.vip.profile`: the trade-off between the speed of a failover and the delay that the lease tolerates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum Profile {
     /// One switch, idle hosts.
     Fast,
@@ -205,36 +247,39 @@ impl Profile {
     }
 }
 
-/// `spec.balancer`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
-pub struct BalancerSpec {
-    /// The port that the balancer listens on, on the VIP and on 127.0.0.1.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 65_535)))]
-    pub port: u16,
-    /// How the balancer selects an API server for a connection.
-    pub method: BalanceMethod,
-    /// Health checks of the API servers.
-    pub health: HealthSpec,
-    /// Weights by host name, for the methods that use weights. A host that is not listed has weight 1.
-    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = {"type": "integer", "minimum": 1, "maximum": 100})))]
-    pub weights: BTreeMap<String, u8>,
-    /// Whether to send the client address to backends in a PROXY protocol version 2 header. Only in `external` mode.
-    pub proxy_protocol: bool,
-    /// Limits on client connections.
-    pub limits: BalancerLimits,
-    /// Whether the balancer sends an unanswered TLS handshake to another API server. `false` requires feature level 1.
-    #[serde(skip_serializing_if = "Clone::clone")]
-    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
-    pub replay_handshake: bool,
+section! {
+    /// `spec.balancer`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct BalancerSpec {
+        /// The port that the balancer listens on, on the VIP and on 127.0.0.1.
+        pub port: u16 = port()
+            .or(API_PORT)
+            .fixed(
+                codes::BALANCER_PORT_IMMUTABLE,
+                "kubeconfigs, including those of the components, contain the port",
+            ),
+        /// How the balancer selects an API server for a connection.
+        pub method: BalanceMethod =
+            word("a balancing method", &BalanceMethod::ALL).or(BalanceMethod::default()).live(),
+        /// Health checks of the API servers.
+        pub health: HealthSpec = nested().live(),
+        /// Weights by host name, for the methods that use weights. A host that is not listed has
+        /// weight 1.
+        pub weights: BTreeMap<String, u8> =
+            number("a weight", 1..=100).map_by(scalars::host_name).live(),
+        /// Whether to send the client address to backends in a PROXY protocol version 2 header.
+        /// Only in `external` mode.
+        pub proxy_protocol: bool = flag().or(false).live(),
+        /// Limits on client connections.
+        pub limits: BalancerLimits = nested().live(),
+        /// Whether the balancer sends an unanswered TLS handshake to another API server.
+        pub replay_handshake: bool = flag().or(true).omitted().live(),
+    }
 }
 
 /// `spec.balancer.method`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "kebab-case")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum BalanceMethod {
     /// Each in turn.
     #[default]
@@ -248,6 +293,13 @@ pub enum BalanceMethod {
 }
 
 impl BalanceMethod {
+    const ALL: [Self; 4] = [
+        Self::RoundRobin,
+        Self::WeightedRoundRobin,
+        Self::LeastConnections,
+        Self::SourceHash,
+    ];
+
     /// The name in the spec.
     pub const fn name(self) -> &'static str {
         match self {
@@ -259,89 +311,92 @@ impl BalanceMethod {
     }
 }
 
-/// `spec.balancer.health`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
-pub struct HealthSpec {
-    /// Whether the check uses TLS.
-    pub scheme: HealthScheme,
-    /// The request path. Only status 200 counts as healthy.
-    #[cfg_attr(feature = "schema", schemars(example = &"/healthz"))]
-    pub path: String,
-    /// The CA that verifies the API servers' certificates, as an absolute path on every host. If empty, `managed` mode
-    /// uses the cluster CA and `external` mode does not verify certificates.
-    #[cfg_attr(feature = "schema", schemars(example = &"/etc/kubernetes/pki/ca.crt"))]
-    pub ca_file: String,
-    /// The interval between checks, in milliseconds.
-    #[cfg_attr(feature = "schema", schemars(range(min = 10, max = 60_000)))]
-    pub period_ms: u32,
-    /// The time after which an unanswered check fails, in milliseconds.
-    #[cfg_attr(feature = "schema", schemars(range(min = 10, max = 60_000)))]
-    pub timeout_ms: u32,
-    /// Consecutive successful checks that mark an API server healthy.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 20)))]
-    pub rise: u8,
-    /// Consecutive failed checks that mark an API server unhealthy.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 20)))]
-    pub fall: u8,
+section! {
+    /// `spec.balancer.health`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct HealthSpec {
+        /// Whether the check uses TLS.
+        pub scheme: HealthScheme = HealthScheme::form().or(HealthScheme::default()),
+        /// The request path. Only status 200 counts as healthy.
+        pub path: String = text(scalars::request_path).or("/readyz".into()).example("/healthz"),
+        /// The CA that verifies the API servers' certificates, as an absolute path on every host.
+        /// If empty, `managed` mode uses the cluster CA and `external` mode does not verify
+        /// certificates.
+        pub ca_file: String = text(scalars::absolute_path_or_empty)
+            .or(String::new())
+            .example("/etc/kubernetes/pki/ca.crt"),
+        /// The interval between checks, in milliseconds.
+        pub period_ms: u32 = milliseconds(10..=60_000).or(500),
+        /// The time after which an unanswered check fails, in milliseconds.
+        pub timeout_ms: u32 = milliseconds(10..=60_000).or(500),
+        /// Consecutive successful checks that mark an API server healthy.
+        pub rise: u8 = number("a probe count", 1..=20).or(2),
+        /// Consecutive failed checks that mark an API server unhealthy.
+        pub fall: u8 = number("a probe count", 1..=20).or(2),
+    }
 }
 
-/// `spec.raft`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
-pub struct RaftSpec {
-    /// The interval between the leader's heartbeats, in milliseconds. At most half of the minimum election timeout.
-    #[cfg_attr(feature = "schema", schemars(range(min = 10, max = 60_000)))]
-    pub heartbeat_ms: u32,
-    /// The minimum and maximum time without a message from the leader before a follower starts an election, in
-    /// milliseconds.
-    #[cfg_attr(feature = "schema", schemars(inner(range(min = 10, max = 60_000))))]
-    pub election_timeout_ms: [u32; 2],
+section! {
+    /// `spec.raft`
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct RaftSpec {
+        /// The interval between the leader's heartbeats, in milliseconds. At most half of the
+        /// minimum election timeout.
+        // Each heartbeat costs every host five iterations of the Raft loop. At 100 ms, that was
+        // most of an idle agent's work.
+        pub heartbeat_ms: u32 = milliseconds(10..=60_000).or(250),
+        /// The minimum and maximum time without a message from the leader before a follower starts
+        /// an election, in milliseconds.
+        pub election_timeout_ms: [u32; 2] = reading::range_ms(10, 60_000, [500, 1000]),
+    }
 }
 
-/// `spec.controlPlane`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct ControlPlaneSpec {
-    /// Who runs the control plane. In `managed` mode, khactl does. In `external` mode, another tool does, and khactl
-    /// provides only the VIP and the balancer.
-    #[cfg_attr(feature = "schema", schemars(default))]
-    pub mode: Mode,
-    /// The control plane that another tool runs. Only in `external` mode.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub external: Option<ExternalSpec>,
-    /// The Kubernetes version in the bundle, v1.20.0 or later. Required in `managed` mode, and allowed only there.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"v1.34.3"))]
-    pub kubernetes_version: Option<KubernetesVersion>,
-    /// The absolute path of the bundle directory, the same on every host. Required in `managed` mode, and allowed only
-    /// there.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(example = &"/opt/khactl/bundles/v1.34.3"))]
-    pub bundle: Option<String>,
-    /// Whether the API servers get `goaway-chance=0.001`, and the controller managers
-    /// `kube-api-qps=200` and `kube-api-burst=300`, unless `extraArgs` has other values. A new
-    /// cluster gets `true`. Only in `managed` mode. Requires feature level 7.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub recommended_flags: Option<bool>,
-    /// Settings for kube-apiserver.
-    pub api_server: ApiServerSpec,
-    /// Settings for kube-controller-manager.
-    #[serde(skip_serializing_if = "ComponentSpec::is_default")]
-    pub controller_manager: ComponentSpec,
-    /// Settings for kube-scheduler.
-    #[serde(skip_serializing_if = "ComponentSpec::is_default")]
-    pub scheduler: ComponentSpec,
-    /// Settings for etcd.
-    #[serde(skip_serializing_if = "ComponentSpec::is_default")]
-    #[cfg_attr(feature = "schema", schemars(with = "super::schema::EtcdSpec"))]
-    pub etcd: ComponentSpec,
+section! {
+    /// `spec.controlPlane`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ControlPlaneSpec {
+        /// Who runs the control plane. In `managed` mode, khactl does. In `external` mode, another
+        /// tool does, and khactl provides only the VIP and the balancer.
+        pub mode: Mode = word("a mode", &[Mode::Managed, Mode::External])
+            .or(Mode::Managed)
+            .fixed(
+                codes::MODE_IMMUTABLE,
+                "the mode is fixed when the cluster is created",
+            ),
+        /// The control plane that another tool runs. Only in `external` mode.
+        pub external: Option<ExternalSpec> = if_present(),
+        /// The Kubernetes version in the bundle, v1.20.0 or later. Required in `managed` mode, and
+        /// allowed only there.
+        pub kubernetes_version: Option<KubernetesVersion> = text(scalars::kubernetes_version)
+            .optional()
+            .example("v1.34.3")
+            .fixed(
+                codes::VERSION_NEEDS_UPGRADE,
+                "only `khactl upgrade apply` changes the version",
+            ),
+        /// The absolute path of the bundle directory, the same on every host. Required in `managed`
+        /// mode, and allowed only there.
+        pub bundle: Option<String> = text(scalars::absolute_path)
+            .optional()
+            .example("/opt/khactl/bundles/v1.34.3")
+            .fixed(
+                codes::VERSION_NEEDS_UPGRADE,
+                "only `khactl upgrade apply` changes the bundle",
+            ),
+        /// Whether the API servers get `goaway-chance=0.001`, and the controller managers
+        /// `kube-api-qps=200` and `kube-api-burst=300`, unless `extraArgs` has other values. A new
+        /// cluster gets `true`. Only in `managed` mode.
+        pub recommended_flags: Option<bool> = flag().optional().level(7).rolled_out(),
+        /// Settings for kube-apiserver.
+        pub api_server: ApiServerSpec = nested(),
+        /// Settings for kube-controller-manager.
+        pub controller_manager: ComponentSpec = ComponentSpec::controller(),
+        /// Settings for kube-scheduler.
+        pub scheduler: ComponentSpec = ComponentSpec::controller(),
+        /// Settings for etcd.
+        pub etcd: ComponentSpec = nested_without("EtcdSpec", &["leaderElection"]).omitted(),
+    }
+    then reading::check_control_plane
 }
 
 impl ControlPlaneSpec {
@@ -382,7 +437,6 @@ impl ControlPlaneSpec {
 /// `spec.controlPlane.mode`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum Mode {
     /// khactl runs etcd and the control plane.
     #[default]
@@ -391,78 +445,86 @@ pub enum Mode {
     External,
 }
 
-/// `spec.controlPlane.external`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct ExternalSpec {
-    /// The API server addresses. If empty, the balancer uses each control plane host's address with `apiServer.port`.
-    #[cfg_attr(feature = "schema", schemars(default, extend("items" = super::schema::strings(&["10.77.0.11:6443", "[fd00::12]:6443"]))))]
-    pub backends: Vec<SocketAddr>,
+section! {
+    /// `spec.controlPlane.external`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ExternalSpec {
+        /// The API server addresses. If empty, the balancer uses each control plane host's address
+        /// with `apiServer.port`.
+        pub backends: Vec<SocketAddr> = text(scalars::socket_address)
+            .list()
+            .example("10.77.0.11:6443")
+            .example("[fd00::12]:6443")
+            .live(),
+    }
 }
 
-/// `spec.controlPlane.apiServer`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
-pub struct ApiServerSpec {
-    /// The port that kube-apiserver listens on, on its host's address.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 65_535)))]
-    pub port: u16,
-    /// Additional DNS names and IP addresses for the serving certificate.
-    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&["api.example.org", "192.0.2.10"]))))]
-    pub extra_sans: Vec<String>,
-    /// Additional arguments, without the leading dashes. They override the arguments that khactl sets. A list repeats
-    /// the flag.
-    #[cfg_attr(feature = "schema", schemars(with = "BTreeMap<String, String>", extend("additionalProperties" = super::schema::flag_values())))]
-    pub extra_args: ExtraArgs,
-    /// Additional environment variables. They are stored unencrypted.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["2GiB"]))))]
-    pub extra_env: BTreeMap<String, String>,
-    /// The startup, liveness and readiness probes.
-    // `None` stands for `Probes::of`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub probes: Option<Probes>,
+section! {
+    /// `spec.controlPlane.apiServer`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ApiServerSpec {
+        /// The port that kube-apiserver listens on, on its host's address.
+        pub port: u16 = port().or(API_PORT),
+        /// Additional DNS names and IP addresses for the serving certificate.
+        pub extra_sans: Vec<String> = text(scalars::alternative_name)
+            .list()
+            .example("api.example.org")
+            .example("192.0.2.10")
+            .live(),
+        /// Additional arguments, without the leading dashes. They override the arguments that
+        /// khactl sets. A list repeats the flag.
+        pub extra_args: ExtraArgs = own_arguments::rule().rolled_out(),
+        /// Additional environment variables. They are stored unencrypted.
+        pub extra_env: BTreeMap<String, String> = custom(Shape::Text.map(), extra_args::environment)
+            .omitted()
+            .example("2GiB")
+            .rolled_out(),
+        /// The startup, liveness and readiness probes.
+        // `None` stands for `Probes::of`.
+        pub probes: Option<Probes> = probe_reading::rule().live(),
+    }
 }
 
-/// The settings of a component that has no others.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
-pub struct ComponentSpec {
-    /// Additional arguments, without the leading dashes. They override the arguments that khactl sets. A list repeats
-    /// the flag.
-    #[cfg_attr(feature = "schema", schemars(with = "BTreeMap<String, String>", extend("additionalProperties" = super::schema::flag_values())))]
-    pub extra_args: ExtraArgs,
-    /// Additional environment variables. They are stored unencrypted.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["2GiB"]))))]
-    pub extra_env: BTreeMap<String, String>,
-    /// The startup, liveness and readiness probes.
-    // `None` stands for `Probes::of`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub probes: Option<Probes>,
-    /// Leader election timing: how long a leader holds its Lease and how soon another instance takes over. Durations
-    /// have a unit, `s` or `ms`.
-    // `None` stands for the default, and for etcd, which has no such setting.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub leader_election: Option<LeaderElection>,
-    /// Only etcd has a profile.
-    #[serde(skip_serializing_if = "EtcdProfile::is_default")]
-    #[cfg_attr(feature = "schema", schemars(skip))]
-    pub profile: EtcdProfile,
-    /// Only for etcd: the time between khad's comparisons of the members. `None` leaves them to etcd,
-    /// and so does 0, which is written as `never`.
-    #[serde(
-        rename = "compareEvery",
-        skip_serializing_if = "Option::is_none",
-        serialize_with = "super::repair::optional_with_unit"
-    )]
-    #[cfg_attr(feature = "schema", schemars(skip))]
-    pub compare_every_s: Option<u32>,
+section! {
+    /// The settings of a component that has no others.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ComponentSpec {
+        /// Additional arguments, without the leading dashes. They override the arguments that
+        /// khactl sets. A list repeats the flag.
+        pub extra_args: ExtraArgs = own_arguments::rule().rolled_out(),
+        /// Additional environment variables. They are stored unencrypted.
+        pub extra_env: BTreeMap<String, String> = custom(Shape::Text.map(), extra_args::environment)
+            .omitted()
+            .example("2GiB")
+            .rolled_out(),
+        /// The startup, liveness and readiness probes.
+        // `None` stands for `Probes::of`.
+        pub probes: Option<Probes> = probe_reading::rule().live(),
+        /// Leader election timing: how long a leader holds its Lease and how soon another instance
+        /// takes over. Durations have a unit, `s` or `ms`.
+        // `None` stands for the default, and for etcd, which has no such setting.
+        pub leader_election: Option<LeaderElection> = unless_default().rolled_out(),
+        /// etcd's timing: `standard` (100 ms heartbeat, 1 s election timeout), or `fast` (25 ms,
+        /// 250 ms).
+        pub profile: EtcdProfile =
+            word("an etcd profile", &[EtcdProfile::Standard, EtcdProfile::Fast])
+            .or(EtcdProfile::Standard)
+            .omitted()
+            .restarts(&[Etcd], |spec| spec.control_plane.etcd.profile == EtcdProfile::Fast),
+        /// How often khad compares the members' data, from 1s to 24h, in place of etcd's own
+        /// periodic check, which can stop writes for seconds. `never` leaves the check to etcd, and
+        /// requires feature level 7. Only a change between the two restarts etcd. A new cluster
+        /// gets `4h`.
+        // 0 stands for `never`.
+        pub compare_every_s: Option<u32> = text(repair::interval_or_never)
+            .optional()
+            .named("compareEvery")
+            .written_as(|seconds| repair::with_unit(seconds.unwrap_or_default()))
+            .value_level(7, "never".into(), "compareEvery: never")
+            .example("4h")
+            .restarts(&[Etcd], |spec| spec.control_plane.etcd.comparison_interval_s().is_some()),
+    }
+    then reading::check_component
 }
 
 impl ComponentSpec {
@@ -471,26 +533,24 @@ impl ComponentSpec {
         self.compare_every_s.filter(|seconds| *seconds > 0)
     }
 
-    fn is_default(&self) -> bool {
-        *self == Self::default()
+    fn controller() -> Rule<Self> {
+        nested_without("ComponentSpec", &["profile", "compareEvery"]).omitted()
     }
 }
 
-/// `spec.network`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct NetworkSpec {
-    /// The pod network. For dual-stack, one range of each IP family, separated by a comma or as a list.
-    #[cfg_attr(feature = "schema", schemars(schema_with = "super::schema::cidrs", example = &"10.244.0.0/16", extend("default" = super::reading::default_networks()[0])))]
-    pub pod_cidr: Cidrs,
-    /// The service network, in the same form. The first range of both networks must be of the hosts' IP family.
-    #[cfg_attr(feature = "schema", schemars(schema_with = "super::schema::cidrs", example = &"10.96.0.0/12", extend("default" = super::reading::default_networks()[1])))]
-    pub service_cidr: Cidrs,
-    /// The DNS domain of services.
-    #[cfg_attr(feature = "schema", schemars(example = &"cluster.local", extend("default" = super::reading::CLUSTER_DOMAIN)))]
-    pub cluster_domain: String,
+section! {
+    /// `spec.network`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct NetworkSpec {
+        /// The pod network. For dual-stack, one range of each IP family, separated by a comma or as
+        /// a list.
+        pub pod_cidr: Cidrs = cidrs::rule("10.244.0.0/16"),
+        /// The service network, in the same form. The first range of both networks must be of the
+        /// hosts' IP family.
+        pub service_cidr: Cidrs = cidrs::rule("10.96.0.0/12"),
+        /// The DNS domain of services.
+        pub cluster_domain: String = text(scalars::dns_domain).or(CLUSTER_DOMAIN.into()),
+    }
 }
 
 impl NetworkSpec {
@@ -538,55 +598,5 @@ impl fmt::Display for KubernetesVersion {
 impl Serialize for KubernetesVersion {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
-    }
-}
-
-impl Default for BalancerSpec {
-    fn default() -> Self {
-        Self {
-            port: API_PORT,
-            method: BalanceMethod::default(),
-            health: HealthSpec::default(),
-            weights: BTreeMap::new(),
-            proxy_protocol: false,
-            limits: BalancerLimits::default(),
-            replay_handshake: true,
-        }
-    }
-}
-
-impl Default for HealthSpec {
-    fn default() -> Self {
-        Self {
-            scheme: HealthScheme::default(),
-            path: "/readyz".to_owned(),
-            ca_file: String::new(),
-            period_ms: 500,
-            timeout_ms: 500,
-            rise: 2,
-            fall: 2,
-        }
-    }
-}
-
-impl Default for RaftSpec {
-    fn default() -> Self {
-        Self {
-            // Each heartbeat costs every host five iterations of the Raft loop. At 100 ms, that was most of an idle agent's work.
-            heartbeat_ms: 250,
-            election_timeout_ms: [500, 1000],
-        }
-    }
-}
-
-impl Default for ApiServerSpec {
-    fn default() -> Self {
-        Self {
-            port: API_PORT,
-            extra_sans: Vec::new(),
-            extra_args: ExtraArgs::default(),
-            extra_env: BTreeMap::new(),
-            probes: None,
-        }
     }
 }

@@ -2,11 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
+use super::cluster::CLUSTER_DOMAIN;
 use super::cluster::ClusterSpec;
 use super::component_fields::{KUBE_PROXY, KUBELET, Table, Type};
 use super::fields::{Reader, nearest};
 use super::problem::Code;
-use super::reading::CLUSTER_DOMAIN;
 use super::{pasted, units};
 
 /// The part of a field's path below the value that is being checked, and the field's type.

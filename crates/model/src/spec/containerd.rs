@@ -2,40 +2,47 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::form::{flag, text};
+use super::rule::by_name;
 use super::scalars;
+use super::section::section;
 
-/// `spec.nodes.containerd`
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct ContainerdSpec {
-    /// Whether containerd uses the drop-ins in `/etc/containerd/conf.d`, and the built-in network the chained plug-ins in
-    /// `/etc/cni/net.d` and `/opt/cni/bin`. A new cluster gets `true`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub standard_paths: Option<bool>,
-    /// Whether containerd confines containers with SELinux. The hosts need SELinux and its policy for containers. Unset, it is off.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub selinux: Option<bool>,
-    /// Additional runtime handlers, by the name that a RuntimeClass gives as its `handler`. You install their programs on the nodes.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub runtimes: BTreeMap<String, RuntimeHandler>,
+section! {
+    /// `spec.nodes.containerd`
+    #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    pub struct ContainerdSpec {
+        /// Whether containerd uses the drop-ins in `/etc/containerd/conf.d`, and the built-in
+        /// network the chained plug-ins in `/etc/cni/net.d` and `/opt/cni/bin`. A new cluster gets
+        /// `true`.
+        pub standard_paths: Option<bool> = flag().optional(),
+        /// Whether containerd confines containers with SELinux. The hosts need SELinux and its
+        /// policy for containers. Unset, it is off.
+        pub selinux: Option<bool> = flag().optional(),
+        /// Additional runtime handlers, by the name that a RuntimeClass gives as its `handler`. You
+        /// install their programs on the nodes.
+        #[serde(default)]
+        pub runtimes: BTreeMap<String, RuntimeHandler> = by_name(check_handler_name),
+    }
 }
 
-/// `spec.nodes.containerd.runtimes.NAME`
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct RuntimeHandler {
-    /// The shim, such as `io.containerd.runsc.v1` for gVisor. Unset, it is the shim of runc.
-    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(example = &"io.containerd.runc.v2"))]
-    pub shim: Option<String>,
-    /// A program that the shim of runc calls instead of runc.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(example = &"/usr/bin/nvidia-container-runtime"))]
-    pub binary: Option<String>,
+section! {
+    /// `spec.nodes.containerd.runtimes.NAME`
+    #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+    pub struct RuntimeHandler {
+        /// The shim, such as `io.containerd.runsc.v1` for gVisor. Unset, it is the shim of runc.
+        #[serde(rename = "type")]
+        pub shim: Option<String> =
+            text(shim).optional().named("type").example(RuntimeHandler::RUNC_SHIM),
+        /// A program that the shim of runc calls instead of runc.
+        pub binary: Option<String> = text(scalars::absolute_path)
+            .only_if(calls_runc)
+            .optional()
+            .example("/usr/bin/nvidia-container-runtime"),
+    }
 }
 
 impl RuntimeHandler {
@@ -60,45 +67,16 @@ impl ContainerdSpec {
     }
 }
 
-/// Reads the key `containerd` of `parent`. An empty section counts as none, so that it drains no node.
-pub(super) fn read(r: &mut Reader, parent: &Fields<'_>) -> Option<ContainerdSpec> {
-    let known = ["standardPaths", "selinux", "runtimes"];
-    let section = r.section(parent, "containerd", &known);
-    let mut runtimes = BTreeMap::new();
-    for (name, fields) in r.named_sections(&section, "runtimes", &["type", "binary"]) {
-        if let Err(refusal) = check_handler_name(&name) {
-            r.refuse(&section.path(&format!("runtimes.{name}")), &name, refusal);
-        }
-        let mut handler = RuntimeHandler {
-            shim: r.optional(&fields, "type", shim),
-            binary: None,
-        };
-        let calls_runc = handler.shim() == RuntimeHandler::RUNC_SHIM;
-        handler.binary = r.optional(&fields, "binary", |scalar| binary(scalar, calls_runc));
-        runtimes.insert(name, handler);
-    }
-    let found = ContainerdSpec {
-        standard_paths: r.optional(&section, "standardPaths", scalars::flag),
-        selinux: r.optional(&section, "selinux", scalars::flag),
-        runtimes,
+fn check_handler_name(r: &mut Reader, path: &str, name: &str) {
+    let refusal = match name {
+        "runc" => Refusal::malformed("is the built-in handler", "Choose another name."),
+        _ if scalars::is_dns_label(name) => return,
+        _ => Refusal::malformed(
+            "is not the name of a runtime handler",
+            "Write up to 63 lowercase letters, digits and hyphens, for example nvidia.",
+        ),
     };
-    (found != ContainerdSpec::default()).then_some(found)
-}
-
-fn check_handler_name(name: &str) -> Result<(), Refusal> {
-    if name == "runc" {
-        return Err(Refusal::malformed(
-            "is the built-in handler",
-            "Choose another name.",
-        ));
-    }
-    if scalars::is_dns_label(name) {
-        return Ok(());
-    }
-    Err(Refusal::malformed(
-        "is not the name of a runtime handler",
-        "Write up to 63 lowercase letters, digits and hyphens, for example nvidia.",
-    ))
+    r.refuse(path, name, refusal);
 }
 
 /// containerd derives the shim's file name from the last two parts.
@@ -112,9 +90,9 @@ fn shim(scalar: Scalar<'_>) -> Result<String, Refusal> {
     ))
 }
 
-fn binary(scalar: Scalar<'_>, calls_runc: bool) -> Result<String, Refusal> {
-    if calls_runc {
-        return scalars::absolute_path(scalar);
+fn calls_runc(handler: &Fields<'_>) -> Result<(), Refusal> {
+    if !handler.has("type") || handler.is("type", RuntimeHandler::RUNC_SHIM) {
+        return Ok(());
     }
     Err(Refusal::malformed(
         "applies only to the type io.containerd.runc.v2",

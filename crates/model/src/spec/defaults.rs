@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::{ClusterSpec, KeyType, Mode, NetworkPolicySpec, PodNetwork};
+use super::{ClusterSpec, KeyType, PodNetwork};
 
 /// The flag that `controlPlane.recommendedFlags` gives to the API server.
 pub const RECOMMENDED_API_SERVER_FLAGS: [(&str, &str); 1] = [("goaway-chance", "0.001")];
@@ -97,7 +97,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         effect: "The API servers keep an audit log",
         cost: RESTARTS_API_SERVERS,
         is_security: true,
-        fits: is_managed,
+        fits: ClusterSpec::is_managed,
         is_needless: |spec| api_server_has(spec, "audit-policy-file"),
         field: field!(security.audit = true),
     },
@@ -107,7 +107,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         effect: "No component serves /debug/pprof",
         cost: Cost::Routine("restarts the Kubernetes components in turn"),
         is_security: true,
-        fits: is_managed,
+        fits: ClusterSpec::is_managed,
         is_needless: |spec| {
             api_server_has(spec, "profiling") && controllers_have(spec, "profiling")
         },
@@ -119,7 +119,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         effect: "The controllers serve with certificates of the cluster CA",
         cost: Cost::Routine("restarts the controller managers and schedulers in turn"),
         is_security: true,
-        fits: is_managed,
+        fits: ClusterSpec::is_managed,
         is_needless: |spec| controllers_have(spec, "tls-cert-file"),
         field: field!(security.controller_certificates = true),
     },
@@ -129,7 +129,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         effect: "NodeRestriction stays on beside other admission plug-ins",
         cost: Cost::Routine("restarts the API servers in turn if they lack the plug-in"),
         is_security: true,
-        fits: is_managed,
+        fits: ClusterSpec::is_managed,
         is_needless: |_| false,
         field: field!(security.node_restriction = true),
     },
@@ -144,7 +144,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         // Earlier versions lack the admission plug-in, or have it off.
         fits: |spec| {
             let version = spec.control_plane.kubernetes_version;
-            is_managed(spec) && version.is_some_and(|version| version.minor >= 23)
+            spec.is_managed() && version.is_some_and(|version| version.minor >= 23)
         },
         is_needless: |spec| api_server_has(spec, "admission-control-config-file"),
         field: field!(security.pod_security = true),
@@ -155,7 +155,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         effect: "The next service account key is an RSA key",
         cost: Cost::Routine("changes nothing until that key is rotated"),
         is_security: false,
-        fits: is_managed,
+        fits: ClusterSpec::is_managed,
         is_needless: |spec| api_server_has(spec, "service-account-signing-key-file"),
         field: field!(security.service_account_key = KeyType::Rsa),
     },
@@ -165,7 +165,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         effect: "Clients spread over the API servers, and a lost node leaves its Services sooner",
         cost: Cost::Routine("restarts the API servers and controller managers in turn"),
         is_security: false,
-        fits: is_managed,
+        fits: ClusterSpec::is_managed,
         is_needless: |spec| {
             let controllers = &spec.control_plane.controller_manager.extra_args;
             api_server_has(spec, "goaway-chance")
@@ -179,7 +179,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         effect: "khad checks etcd's data for corruption, without stopping writes",
         cost: Cost::Routine("restarts the etcd members in turn"),
         is_security: false,
-        fits: is_managed,
+        fits: ClusterSpec::is_managed,
         is_needless: |spec| {
             let mut flags = spec.control_plane.etcd.extra_args.keys();
             flags.any(|flag| flag.ends_with("corrupt-check-time"))
@@ -196,7 +196,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         effect: "The API servers verify the kubelets' certificates",
         cost: RESTARTS_API_SERVERS,
         is_security: true,
-        fits: is_managed,
+        fits: ClusterSpec::is_managed,
         is_needless: |spec| {
             api_server_has(spec, ClusterSpec::KUBELET_CA) || spec.other_kubelet_signer().is_some()
         },
@@ -208,7 +208,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         effect: "Secrets are encrypted in etcd",
         cost: Cost::Disruptive("cannot be undone, and restarts each API server three times"),
         is_security: true,
-        fits: |spec| is_managed(spec) && super::security::obstacle_to_encryption(spec).is_none(),
+        fits: |spec| spec.is_managed() && super::security::obstacle_to_encryption(spec).is_none(),
         is_needless: |_| false,
         field: field!(security.encrypt_secrets = true),
     },
@@ -236,16 +236,7 @@ pub static SAFE_DEFAULTS: [SafeDefault; 16] = [
         is_needless: |_| false,
         field: Field {
             choice: |spec| Some(spec.addons.network_policy.as_ref()?.enabled),
-            set: |spec| match &mut spec.addons.network_policy {
-                Some(addon) => addon.enabled = true,
-                absent => {
-                    *absent = Some(NetworkPolicySpec {
-                        enabled: true,
-                        image: None,
-                        resources: None,
-                    });
-                }
-            },
+            set: |spec| spec.addons.network_policy.get_or_insert_default().enabled = true,
             copy: |spec, from| {
                 (spec.addons.network_policy).clone_from(&from.addons.network_policy);
             },
@@ -436,10 +427,6 @@ pub(super) fn keep_flags(spec: &mut ClusterSpec, earlier: &ClusterSpec) {
             }
         }
     }
-}
-
-fn is_managed(spec: &ClusterSpec) -> bool {
-    spec.control_plane.mode == Mode::Managed
 }
 
 fn has_nodes(spec: &ClusterSpec) -> bool {

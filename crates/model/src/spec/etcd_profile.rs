@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::ComponentSpec;
 use super::fields::{Fields, Reader};
 use super::problem::Code;
-use super::{ExtraArgs, scalars};
 
 /// A preset of etcd's timing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -38,17 +38,9 @@ impl EtcdProfile {
     pub const fn election_ms(self) -> u32 {
         10 * self.heartbeat_ms()
     }
-
-    #[expect(
-        clippy::trivially_copy_pass_by_ref,
-        reason = "serde passes a reference"
-    )]
-    pub(super) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
-impl super::ComponentSpec {
+impl ComponentSpec {
     /// For etcd: the time between the leader's heartbeats, from `extraArgs` or else from the profile.
     pub fn heartbeat_ms(&self) -> u32 {
         let flag = self.extra_args.get("heartbeat-interval");
@@ -57,13 +49,9 @@ impl super::ComponentSpec {
     }
 }
 
-pub(super) fn read(r: &mut Reader, etcd: &Fields<'_>, extra_args: &ExtraArgs) -> EtcdProfile {
-    let words = [EtcdProfile::Standard, EtcdProfile::Fast].map(|profile| (profile.name(), profile));
-    let profile = r.value(etcd, "profile", EtcdProfile::default(), |scalar| {
-        scalars::word(scalar, &words, "an etcd profile")
-    });
+pub(super) fn check(r: &mut Reader, etcd: &Fields<'_>, read: &ComponentSpec) {
     for flag in ["heartbeat-interval", "election-timeout"] {
-        if profile == EtcdProfile::Fast && extra_args.contains_key(flag) {
+        if read.profile == EtcdProfile::Fast && read.extra_args.contains_key(flag) {
             let message = format!("the profile sets {flag}, which is also in extraArgs");
             r.problem(
                 &etcd.path("profile"),
@@ -73,5 +61,4 @@ pub(super) fn read(r: &mut Reader, etcd: &Fields<'_>, extra_args: &ExtraArgs) ->
             );
         }
     }
-    profile
 }

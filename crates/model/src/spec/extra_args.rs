@@ -7,9 +7,16 @@ use serde::{Serialize, Serializer};
 
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::problem::Code;
+use super::section::Shape;
 use super::tree::{Node, Value};
 use super::{ControlPlaneSpec, scalars};
 use crate::component::ComponentName;
+
+/// The value of a flag, or the values of a repeated one.
+pub(super) const FLAG_VALUES: Shape = Shape::Schema(
+    r#"{"type": ["string", "array"], "items": {"type": "string"}, "minItems": 1,
+        "examples": ["30"]}"#,
+);
 
 /// Prefixes of the flags that take one value and that khactl reads. The component would silently use the last value.
 const SINGLE: [&str; 15] = [
@@ -282,8 +289,9 @@ fn listed_flags(r: &mut Reader, items: &[Node], path: &str) -> BTreeMap<String, 
 pub(super) fn environment(
     r: &mut Reader,
     section: &Fields<'_>,
-    component: ComponentName,
+    field: &str,
 ) -> BTreeMap<String, String> {
+    let component = super::reading::component(section);
     let name = |scalar: Scalar<'_>| {
         let name = scalar.text;
         let valid = name.starts_with(|c: char| !c.is_ascii_digit())
@@ -308,7 +316,7 @@ pub(super) fn environment(
         };
         Err(Refusal::malformed(message, advice))
     };
-    r.map(section, "extraEnv", name, not_null)
+    r.map(section, field, name, not_null)
 }
 
 #[cfg(test)]

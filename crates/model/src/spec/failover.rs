@@ -3,33 +3,38 @@
 use serde::Serialize;
 
 use super::fields::{Fields, Reader};
-use super::scalars;
+use super::form::{flag, word};
+use super::section::section;
 
-/// `spec.failover`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
-pub struct FailoverSpec {
-    /// What khactl does about a host whose network, disk or CPU is slow, lossy or stuck. `avoid` moves the VIP, the leaderships and
-    /// traffic away from it, from feature level 3 on. `report` only reports it, and requires feature level 3.
-    pub impaired_hosts: ImpairedHosts,
-    /// What khactl does about a node that no member reaches. `withdraw` takes its Pods out of their Services and resets connections to
-    /// them, from feature level 3 on; it also keeps new Pods off a node whose pod network is down. `report` only reports it, which
-    /// also turns automatic fencing off, and requires feature level 3.
-    pub lost_nodes: LostNodes,
-    /// Whether the members elect a new leader of etcd or of the agents as soon as a majority finds the leader's host lost. The default
-    /// is true. With false, they wait for their election timeouts; that requires feature level 5.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub early_election: Option<bool>,
+section! {
+    /// `spec.failover`
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct FailoverSpec {
+        /// What khactl does about a host whose network, disk or CPU is slow, lossy or stuck.
+        /// `avoid` moves the VIP, the leaderships and traffic away from it. `report` only reports
+        /// it.
+        pub impaired_hosts: ImpairedHosts =
+            word("a policy for impaired hosts", &[ImpairedHosts::Avoid, ImpairedHosts::Report])
+            .or(ImpairedHosts::Avoid),
+        /// What khactl does about a node that no member reaches. `withdraw` takes its Pods out of
+        /// their Services and resets connections to them; it also keeps new Pods off a node whose
+        /// pod network is down. `report` only reports it, which also turns automatic fencing off.
+        pub lost_nodes: LostNodes =
+            word("a policy for lost nodes", &[LostNodes::Withdraw, LostNodes::Report])
+            .or(LostNodes::Withdraw),
+        /// Whether the members elect a new leader of etcd or of the agents as soon as a majority
+        /// finds the leader's host lost. The default is true. With false, they wait for their
+        /// election timeouts.
+        pub early_election: Option<bool> = flag().optional(),
+    }
+    then drop_default
 }
 
 /// `spec.failover.lostNodes`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum LostNodes {
-    /// Take a lost node's Pods out of their Services, from feature level 3 on.
+    /// Take a lost node's Pods out of their Services.
     #[default]
     Withdraw,
     /// Report lost nodes, and leave their Pods to Kubernetes.
@@ -39,40 +44,17 @@ pub enum LostNodes {
 /// `spec.failover.impairedHosts`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum ImpairedHosts {
-    /// Move the VIP, the leaderships and traffic away from impaired hosts, from feature level 3 on.
+    /// Move the VIP, the leaderships and traffic away from impaired hosts.
     #[default]
     Avoid,
     /// Report impaired hosts, and move nothing.
     Report,
 }
 
-pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> FailoverSpec {
-    let known = &["impairedHosts", "lostNodes", "earlyElection"];
-    let failover = r.section(spec, "failover", known);
-    let policies = [
-        ("avoid", ImpairedHosts::Avoid),
-        ("report", ImpairedHosts::Report),
-    ];
-    let impaired_hosts = r.optional(&failover, "impairedHosts", |scalar| {
-        scalars::word(scalar, &policies, "a policy for impaired hosts")
-    });
-    let policies = [
-        ("withdraw", LostNodes::Withdraw),
-        ("report", LostNodes::Report),
-    ];
-    let lost_nodes = r.optional(&failover, "lostNodes", |scalar| {
-        scalars::word(scalar, &policies, "a policy for lost nodes")
-    });
-    FailoverSpec {
-        impaired_hosts: impaired_hosts.unwrap_or_default(),
-        lost_nodes: lost_nodes.unwrap_or_default(),
-        // The default is not stored, so that older agents can read the spec.
-        early_election: r
-            .optional(&failover, "earlyElection", scalars::flag)
-            .filter(|is_on| !is_on),
-    }
+/// An explicit `earlyElection: true` is not stored.
+fn drop_default(_: &mut Reader, _: &Fields<'_>, read: &mut FailoverSpec) {
+    read.early_election.take_if(|is_on| *is_on);
 }
 
 #[cfg(test)]

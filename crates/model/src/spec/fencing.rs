@@ -1,81 +1,63 @@
 //! `spec.nodes.fencing`: the commands that switch a lost node off and on, and when they run.
 
-use serde::Serialize;
-
 use super::fields::{Fields, Reader, Refusal, Scalar};
-use super::on_acquire::command;
+use super::form::{Form, number, text};
+use super::on_acquire::{command_line, optional_command_line};
 use super::repair::{interval, with_unit};
-use super::scalars;
+use super::rule::Rule;
+use super::section::section;
 
-const TIMEOUT_S: u32 = 60;
 /// Also the minimum, because a healthy kubelet renews its Lease only every 10 s.
 const DELAY_S: u32 = 15;
 const SHUTDOWN_GRACE_S: u32 = 600;
 const STARTUP_GRACE_S: u32 = 300;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(transparent)]
-struct Seconds(#[serde(serialize_with = "with_unit")] u32);
-
-/// `spec.nodes.fencing`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct FencingSpec {
-    /// The absolute path of an executable on every member, followed by its arguments. It runs as root, powers off the node in
-    /// `KHACTL_NODE`, and exits with 0 only if it has verified that the node is off. Required.
-    #[cfg_attr(feature = "schema", schemars(length(min = 1), extend("items" = super::schema::strings(&["/etc/khactl/power-off"]))))]
-    pub command: Vec<String>,
-    /// The command that `khactl node check-fencing` runs. It must switch nothing off.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(length(min = 1), extend("items" = super::schema::strings(&["/etc/khactl/power-status"]))))]
-    pub check_command: Option<Vec<String>>,
-    /// The command that powers a node on again after an automatic fence has deleted its Pods. Requires feature level 4.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(length(min = 1), extend("items" = super::schema::strings(&["/etc/khactl/power-on"]))))]
-    pub power_on_command: Option<Vec<String>>,
-    /// The time after which each command is killed and counts as failed.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 600), extend("default" = TIMEOUT_S)))]
-    pub timeout_seconds: u32,
-    /// How many nodes may be fenced automatically and not be back in service. The default is a tenth of the nodes, and at least one.
-    /// Requires feature level 4.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 5000)))]
-    pub max_fenced: Option<u16>,
-    /// How long a node must be lost, and its Lease unrenewed, before it is powered off, from 15s to 24h.
-    /// The default is 15s. Requires feature level 4.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
-    delay: Option<Seconds>,
-    /// How long a node that has announced its shutdown is not fenced, from 1s to 24h.
-    /// The default is 10m. Requires feature level 4.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
-    shutdown_grace: Option<Seconds>,
-    /// How long no node is fenced after all members have started anew, from 1s to 24h.
-    /// The default is 5m. Requires feature level 4.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(with = "Option<String>"))]
-    startup_grace: Option<Seconds>,
+section! {
+    /// `spec.nodes.fencing`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct FencingSpec {
+        /// The absolute path of an executable on every member, followed by its arguments. It runs
+        /// as root, powers off the node in `KHACTL_NODE`, and exits with 0 only if it has verified
+        /// that the node is off.
+        pub command: Vec<String> = command_line("/etc/khactl/power-off"),
+        /// The command that `khactl node check-fencing` runs. It must switch nothing off.
+        pub check_command: Option<Vec<String>> = optional_command_line("/etc/khactl/power-status"),
+        /// The command that powers a node on again after an automatic fence has deleted its Pods.
+        pub power_on_command: Option<Vec<String>> = optional_command_line("/etc/khactl/power-on"),
+        /// The time after which each command is killed and counts as failed.
+        pub timeout_seconds: u32 = number("a number of seconds", 1..=600).or(60),
+        /// How many nodes may be fenced automatically and not be back in service. The default is a
+        /// tenth of the nodes, and at least one.
+        pub max_fenced: Option<u16> = number("a number of nodes", 1..=5_000).optional(),
+        /// How long a node must be lost, and its Lease unrenewed, before it is powered off, from
+        /// 15s to 24h. The default is 15s.
+        delay: Option<u32> = seconds(text(delay)),
+        /// How long a node that has announced its shutdown is not fenced, from 1s to 24h. The
+        /// default is 10m.
+        shutdown_grace: Option<u32> = seconds(text(interval)),
+        /// How long no node is fenced after all members have started anew, from 1s to 24h. The
+        /// default is 5m.
+        startup_grace: Option<u32> = seconds(text(interval)),
+    }
+    then check
 }
 
 impl FencingSpec {
     pub fn delay_ms(&self) -> u64 {
-        milliseconds(self.delay, DELAY_S)
+        in_ms(self.delay, DELAY_S)
     }
 
     pub fn shutdown_grace_ms(&self) -> u64 {
-        milliseconds(self.shutdown_grace, SHUTDOWN_GRACE_S)
+        in_ms(self.shutdown_grace, SHUTDOWN_GRACE_S)
     }
 
     pub fn startup_grace_ms(&self) -> u64 {
-        milliseconds(self.startup_grace, STARTUP_GRACE_S)
+        in_ms(self.startup_grace, STARTUP_GRACE_S)
     }
 }
 
-fn milliseconds(given: Option<Seconds>, default_s: u32) -> u64 {
-    u64::from(given.map_or(default_s, |seconds| seconds.0)) * 1_000
+fn in_ms(given: Option<u32>, default_s: u32) -> u64 {
+    u64::from(given.unwrap_or(default_s)) * 1_000
 }
 
 fn delay(scalar: Scalar<'_>) -> Result<u32, Refusal> {
@@ -89,26 +71,13 @@ fn delay(scalar: Scalar<'_>) -> Result<u32, Refusal> {
     Ok(seconds)
 }
 
-pub(super) fn read(r: &mut Reader, nodes: &Fields<'_>) -> Option<FencingSpec> {
-    if !nodes.has("fencing") {
-        return None;
-    }
-    let known = [
-        "command",
-        "checkCommand",
-        "powerOnCommand",
-        "timeoutSeconds",
-        "maxFenced",
-        "delay",
-        "shutdownGrace",
-        "startupGrace",
-    ];
-    let fields = r.section(nodes, "fencing", &known);
-    let power_off = command(r, &fields, "command", "/etc/khactl/power-off");
-    let check_command = fields
-        .has("checkCommand")
-        .then(|| command(r, &fields, "checkCommand", "/etc/khactl/power-status"));
-    if !power_off.is_empty() && check_command.as_ref() == Some(&power_off) {
+fn seconds(form: Form<u32>) -> Rule<Option<u32>> {
+    form.optional()
+        .written_as(|seconds| with_unit(seconds.unwrap_or_default()))
+}
+
+fn check(r: &mut Reader, fields: &Fields<'_>, read: &mut FencingSpec) {
+    if !read.command.is_empty() && read.check_command.as_ref() == Some(&read.command) {
         r.problem(
             &fields.path("checkCommand"),
             super::problem::Code::Malformed,
@@ -116,21 +85,6 @@ pub(super) fn read(r: &mut Reader, nodes: &Fields<'_>) -> Option<FencingSpec> {
             "Write a command that only reads the power state.",
         );
     }
-    let power_on_command = fields
-        .has("powerOnCommand")
-        .then(|| command(r, &fields, "powerOnCommand", "/etc/khactl/power-on"));
-    let count = scalars::number("a number of nodes", 1_u16..=5_000);
-    let seconds = scalars::number("a number of seconds", 1_u32..=600);
-    Some(FencingSpec {
-        command: power_off,
-        check_command,
-        power_on_command,
-        max_fenced: r.optional(&fields, "maxFenced", count),
-        delay: r.optional(&fields, "delay", delay).map(Seconds),
-        shutdown_grace: r.optional(&fields, "shutdownGrace", interval).map(Seconds),
-        startup_grace: r.optional(&fields, "startupGrace", interval).map(Seconds),
-        timeout_seconds: r.value(&fields, "timeoutSeconds", TIMEOUT_S, seconds),
-    })
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ pub(crate) struct Scalar<'t> {
 
 /// The entries of one mapping; an absent mapping has none.
 pub(crate) struct Fields<'t> {
-    path: String,
+    pub(super) path: String,
     pub(super) entries: BTreeMap<&'t str, &'t Node>,
 }
 
@@ -67,6 +67,12 @@ impl<'t> Fields<'t> {
     /// Whether the field is written down, even if it is left empty.
     pub(crate) fn names(&self, name: &str) -> bool {
         self.entries.contains_key(name)
+    }
+
+    /// Whether the field has this value, in any letter case.
+    pub(super) fn is(&self, name: &str, word: &str) -> bool {
+        let text = self.node(name).and_then(Node::text);
+        text.is_some_and(|text| text.eq_ignore_ascii_case(word))
     }
 
     pub(crate) fn is_list(&self, name: &str) -> bool {

@@ -2,37 +2,38 @@
 //!
 //! A stored spec holds only each file's digest. The content is a sealed secret that is named after the digest.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::ClusterSpec;
 use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::form::text;
 use super::problem::Code;
+use super::rule::{Rule, custom};
+use super::section::{Shape, Stored, section};
+use super::{ClusterSpec, scalars};
 use crate::component::ComponentName;
 
 /// The names of the secrets that hold files begin with this.
 pub const FILE_SECRET: &str = "file/";
 
-const FILES_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 100;
 
-/// One entry of `spec.files`.
-#[derive(Clone, Eq, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct FileSpec {
-    /// The text of the file. It is stored sealed, and `khactl config show` prints `sha256` instead.
-    #[serde(skip_serializing)]
-    #[cfg_attr(feature = "schema", schemars(!skip_serializing))]
-    pub content: Option<String>,
-    /// The SHA-256 digest of content that the cluster already stores. Required if `content` is not set.
-    pub sha256: String,
-    /// The components that get a copy of the file, and restart when it changes. The default is `kube-apiserver`.
-    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>", extend("items" = {"type": "string", "enum": ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"]})))]
-    pub components: Vec<ComponentName>,
+section! {
+    /// One entry of `spec.files`.
+    #[derive(Clone, Eq)]
+    pub struct FileSpec {
+        /// The text of the file. It is stored sealed, and `khactl config show` prints `sha256`
+        /// instead.
+        pub content: Option<String> = text(scalars::verbatim).optional().stored(Stored::Never),
+        /// The SHA-256 digest of content that the cluster already stores. Required if `content` is
+        /// not set.
+        pub sha256: String =
+            custom(Shape::Text, |r, file, name| r.value(file, name, String::new(), digest)),
+        /// The components that get a copy of the file, and restart when it changes.
+        pub components: Vec<ComponentName> = components(),
+    }
+    then complete
 }
 
 impl FileSpec {
@@ -66,32 +67,33 @@ impl ClusterSpec {
     }
 }
 
-pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> BTreeMap<String, FileSpec> {
-    let sections = r.named_sections(spec, "files", &["content", "sha256", "components"]);
-    if sections.len() > FILES_MAX {
-        let message = format!("there are {} files", sections.len());
-        let advice = format!("Keep at most {FILES_MAX}.");
-        r.problem(&spec.path("files"), Code::OutOfRange, message, advice);
+pub(super) fn check_name(r: &mut Reader, path: &str, name: &str) {
+    if !is_file_name(name) {
+        r.problem(
+            path,
+            Code::Malformed,
+            "this is not a file name",
+            "Use letters, digits, dots, dashes and underscores, without a directory, for example \
+             audit-policy.yaml.",
+        );
     }
-    let mut files = BTreeMap::new();
-    for (name, section) in sections {
-        if !is_file_name(&name) {
-            r.problem(
-                &format!("{}.{name}", spec.path("files")),
-                Code::Malformed,
-                "this is not a file name",
-                "Use letters, digits, dots, dashes and underscores, without a directory, for example audit-policy.yaml.",
-            );
-        }
-        files.insert(name, file(r, &section));
-    }
-    files
 }
 
-fn file(r: &mut Reader, section: &Fields<'_>) -> FileSpec {
-    let content = r.optional(section, "content", |scalar| Ok(scalar.text.to_owned()));
-    let stated = r.optional(section, "sha256", digest);
-    let actual = content
+fn components() -> Rule<Vec<ComponentName>> {
+    let names = ComponentName::ALL
+        .into_iter()
+        .filter(|it| *it != ComponentName::Khavip);
+    let shape = Shape::Words(names.map(|name| name.to_string()).collect()).list();
+    let default = vec![ComponentName::KubeApiserver];
+    Rule::new(shape, default.clone(), |r, file, name| {
+        r.list(file, name, component)
+    })
+    .shown_default(default)
+}
+
+fn complete(r: &mut Reader, section: &Fields<'_>, read: &mut FileSpec) {
+    let actual = read
+        .content
         .as_ref()
         .map(|text| format!("{:x}", Sha256::digest(text)));
     if !section.has("content") && !section.has("sha256") {
@@ -100,7 +102,7 @@ fn file(r: &mut Reader, section: &Fields<'_>) -> FileSpec {
             "Write the text of the file after `content: |`.",
         );
     }
-    if stated.is_some() && actual.is_some() && stated != actual {
+    if !read.sha256.is_empty() && actual.as_ref().is_some_and(|it| *it != read.sha256) {
         let message = "this is not the digest of content";
         r.problem(
             &section.path("sha256"),
@@ -109,23 +111,19 @@ fn file(r: &mut Reader, section: &Fields<'_>) -> FileSpec {
             "Remove it.",
         );
     }
-    let listed = r.list(section, "components", component);
-    let mut components = listed.unwrap_or_else(|| vec![ComponentName::KubeApiserver]);
-    components.sort();
-    components.dedup();
+    if let Some(actual) = actual {
+        read.sha256 = actual;
+    }
+    read.components.sort();
+    read.components.dedup();
     let path = section.path("components");
-    if components.is_empty() && !r.is_broken(&path) {
+    if read.components.is_empty() && !r.is_broken(&path) {
         r.problem(
             &path,
             Code::Malformed,
             "the list is empty",
             "Name a component, or remove the list.",
         );
-    }
-    FileSpec {
-        content,
-        sha256: actual.or(stated).unwrap_or_default(),
-        components,
     }
 }
 

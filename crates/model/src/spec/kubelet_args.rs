@@ -1,10 +1,10 @@
 //! `kubelet.extraArgs`: the operator's flags for the kubelets that khactl runs.
 
-use serde::Serialize;
-
-use super::extra_args::{self, ExtraArgs};
+use super::extra_args::{self, ExtraArgs, FLAG_VALUES};
 use super::fields::{Fields, Reader};
 use super::problem::Code;
+use super::rule::custom;
+use super::section::section;
 
 /// The flags that khanode depends on, the reason, and the advice. A flag would override the configuration file.
 const OWNED: [(&[&str], &str, &str); 5] = [
@@ -49,26 +49,18 @@ const OWNED: [(&[&str], &str, &str); 5] = [
     ),
 ];
 
-/// `spec.nodes.kubelet`
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct NodeKubeletSpec {
-    /// Additional arguments, without the leading dashes. A list repeats the flag. Flags that khanode depends on are refused.
-    #[cfg_attr(feature = "schema", schemars(with = "std::collections::BTreeMap<String, String>", extend("additionalProperties" = super::schema::flag_values())))]
-    pub extra_args: ExtraArgs,
-}
-
-/// Reads `kubelet` in `spec.nodes`.
-pub(super) fn read(r: &mut Reader, nodes: &Fields<'_>) -> Option<NodeKubeletSpec> {
-    let section = r.section(nodes, "kubelet", &["extraArgs"]);
-    let extra_args = arguments(r, &section);
-    (!extra_args.is_empty()).then_some(NodeKubeletSpec { extra_args })
+section! {
+    /// `spec.nodes.kubelet`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct NodeKubeletSpec {
+        /// Additional arguments, without the leading dashes. A list repeats the flag. Flags that
+        /// khanode depends on are refused.
+        pub extra_args: ExtraArgs = custom(FLAG_VALUES.map(), arguments),
+    }
 }
 
 /// Reads `extraArgs` in a `kubelet` section.
-pub(super) fn arguments(r: &mut Reader, kubelet: &Fields<'_>) -> ExtraArgs {
+pub(super) fn arguments(r: &mut Reader, kubelet: &Fields<'_>, _: &str) -> ExtraArgs {
     let arguments = extra_args::arguments(r, kubelet);
     for (names, reason, advice) in OWNED {
         for name in names.iter().filter(|name| arguments.contains_key(**name)) {

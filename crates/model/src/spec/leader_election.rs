@@ -1,9 +1,10 @@
 //! `leaderElection` of kube-controller-manager and kube-scheduler, with Kubernetes' field names and timing constraints.
 
-use serde::{Serialize, Serializer};
-
 use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::form::text;
 use super::problem::Code;
+use super::rule::Rule;
+use super::section::section;
 
 /// The arguments that `leaderElection` renders.
 const ARGUMENTS: [(&str, &str); 3] = [
@@ -12,39 +13,24 @@ const ARGUMENTS: [(&str, &str); 3] = [
     ("retryPeriod", "leader-elect-retry-period"),
 ];
 
-/// How long a leader holds its Lease, and how soon another instance takes over.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct LeaderElection {
-    /// A leader that has not renewed its Lease for this long is replaced. Defaults to 15s. Must be longer than
-    /// `renewDeadline`.
-    #[serde(rename = "leaseDuration", serialize_with = "duration")]
-    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"15s"))]
-    pub lease_duration_ms: u32,
-    /// A leader that cannot renew its Lease for this long exits. Defaults to 10s. Must be more than 1.2 times
-    /// `retryPeriod`.
-    #[serde(rename = "renewDeadline", serialize_with = "duration")]
-    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"10s"))]
-    pub renew_deadline_ms: u32,
-    /// The interval between attempts to renew the Lease. Other instances try to acquire it every 1 to 2.2 intervals.
-    /// Defaults to 500ms.
-    #[serde(rename = "retryPeriod", serialize_with = "duration")]
-    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"500ms"))]
-    pub retry_period_ms: u32,
-}
-
-impl Default for LeaderElection {
-    /// Kubernetes' defaults, except for the retry period: a released Lease is acquired within 1.1 s instead of 4.4 s. In return, the
-    /// leader writes twice a second instead of once every two seconds.
-    fn default() -> Self {
-        Self {
-            lease_duration_ms: 15_000,
-            renew_deadline_ms: 10_000,
-            retry_period_ms: 500,
-        }
+section! {
+    /// How long a leader holds its Lease, and how soon another instance takes over.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct LeaderElection {
+        /// A leader that has not renewed its Lease for this long is replaced. Must be longer than
+        /// `renewDeadline`.
+        // A Lease stores whole seconds, so the minimum is 1 s.
+        pub lease_duration_ms: u32 = duration(|it| time(1_000)(it), 15_000).named("leaseDuration"),
+        /// A leader that cannot renew its Lease for this long exits. Must be more than 1.2 times
+        /// `retryPeriod`.
+        pub renew_deadline_ms: u32 = duration(|it| time(200)(it), 10_000).named("renewDeadline"),
+        /// The interval between attempts to renew the Lease. Other instances try to acquire it
+        /// every 1 to 2.2 intervals.
+        // Shorter than Kubernetes' default: a released Lease is acquired within 1.1 s instead of
+        // 4.4 s. In return, the leader writes twice a second instead of once every two seconds.
+        pub retry_period_ms: u32 = duration(|it| time(100)(it), 500).named("retryPeriod"),
     }
+    then check_timing
 }
 
 /// Formats a duration as Kubernetes does: `15s`, `500ms`.
@@ -56,41 +42,14 @@ pub fn duration_text(ms: u32) -> String {
     }
 }
 
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes every field by reference"
-)]
-fn duration<S: Serializer>(ms: &u32, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&duration_text(*ms))
-}
-
-/// `leaderElection` below `parent`; `None` if it is the default.
-pub(crate) fn leader_election(r: &mut Reader, parent: &Fields<'_>) -> Option<LeaderElection> {
-    let names = ARGUMENTS.map(|(name, _)| name);
-    let section = r.section(parent, "leaderElection", &names);
-    let default = LeaderElection::default();
-    let read = LeaderElection {
-        // A Lease stores whole seconds, so the minimum is 1 s.
-        lease_duration_ms: r.value(
-            &section,
-            "leaseDuration",
-            default.lease_duration_ms,
-            time(1_000),
-        ),
-        renew_deadline_ms: r.value(
-            &section,
-            "renewDeadline",
-            default.renew_deadline_ms,
-            time(200),
-        ),
-        retry_period_ms: r.value(&section, "retryPeriod", default.retry_period_ms, time(100)),
-    };
-    check_timing(r, &section, &read);
-    (read != default).then_some(read)
+fn duration(parse: fn(Scalar<'_>) -> Result<u32, Refusal>, default_ms: u32) -> Rule<u32> {
+    text(parse)
+        .or(default_ms)
+        .written_as(|ms| duration_text(*ms))
 }
 
 /// Checks the timing constraints that the components enforce at startup.
-fn check_timing(r: &mut Reader, section: &Fields<'_>, read: &LeaderElection) {
+fn check_timing(r: &mut Reader, section: &Fields<'_>, read: &mut LeaderElection) {
     let [lease, deadline, retry] = ARGUMENTS.map(|(name, _)| section.path(name));
     let (lease_ms, deadline_ms) = (read.lease_duration_ms, read.renew_deadline_ms);
     if lease_ms <= deadline_ms && !r.is_broken(&lease) && !r.is_broken(&deadline) {

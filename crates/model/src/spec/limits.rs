@@ -1,30 +1,27 @@
 //! The balancer's limits on client connections.
 
-use serde::Serialize;
+use super::fields::{Fields, Reader};
+use super::form::{milliseconds, number};
+use super::section::section;
 
-/// `spec.balancer.limits`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
-pub struct BalancerLimits {
-    /// The maximum number of concurrent connections on each host. Further connections wait until one closes.
-    #[cfg_attr(feature = "schema", schemars(range(min = 16, max = 100_000)))]
-    pub connections: u32,
-    /// The maximum number of connections that have not sent data yet. One more resets the oldest of them.
-    #[cfg_attr(feature = "schema", schemars(range(min = 16, max = 100_000)))]
-    pub half_open: u32,
-    /// How long a client may stay connected without sending its first data, in milliseconds.
-    #[cfg_attr(feature = "schema", schemars(range(min = 100, max = 600_000)))]
-    pub half_open_ms: u32,
+section! {
+    /// `spec.balancer.limits`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct BalancerLimits {
+        /// The maximum number of concurrent connections on each host. Further connections wait
+        /// until one closes.
+        pub connections: u32 = number("a connection count", 16..=100_000).or(20_000),
+        /// The maximum number of connections that have not sent data yet. One more resets the
+        /// oldest of them.
+        pub half_open: u32 = number("a connection count", 16..=100_000).or(1_000),
+        /// How long a client may stay connected without sending its first data, in milliseconds.
+        pub half_open_ms: u32 = milliseconds(100..=600_000).or(10_000),
+    }
+    then limit_default
 }
 
-impl Default for BalancerLimits {
-    fn default() -> Self {
-        Self {
-            connections: 20_000,
-            half_open: 1_000,
-            half_open_ms: 10_000,
-        }
+fn limit_default(r: &mut Reader, limits: &Fields<'_>, read: &mut BalancerLimits) {
+    if !limits.has("halfOpen") || r.is_broken(&limits.path("halfOpen")) {
+        read.half_open = read.half_open.min(read.connections);
     }
 }

@@ -3,13 +3,14 @@
 use serde::{Serialize, Serializer};
 
 use super::fields::{Refusal, Scalar};
+use super::form::{Form, parsed};
 use super::scalars;
+use super::section::Shape;
 
 /// How many nodes may be drained at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MaxUnavailable {
     Count(u16),
-    /// Requires feature level 4.
     Percent(u16),
 }
 
@@ -25,7 +26,15 @@ impl MaxUnavailable {
         }
     }
 
-    pub(super) fn read(scalar: Scalar<'_>) -> Result<Self, Refusal> {
+    pub(super) fn form() -> Form<Self> {
+        let shape = Shape::Schema(
+            r#"{"type": ["integer", "string"], "minimum": 1, "maximum": 1000,
+                "pattern": "^([1-9][0-9]?|100)%$", "examples": [2, "25%"]}"#,
+        );
+        parsed(shape, Self::read)
+    }
+
+    fn read(scalar: Scalar<'_>) -> Result<Self, Refusal> {
         let limit = match scalar.text.strip_suffix('%').map(str::trim_ascii_end) {
             Some(text) => scalars::number("a percentage", 1_u16..=100)(Scalar { text, ..scalar })
                 .map(Self::Percent),

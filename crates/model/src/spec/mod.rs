@@ -5,7 +5,8 @@
 //!                        └──────── problems, all of them, with line and column ────────▶ SpecProblems
 //! ```
 //!
-//! The doc comments on serialized fields are the descriptions in the JSON schema and in docs/reference/spec.md.
+//! Each field is declared once, with `section!`. The reader, the stored text, the JSON schema, the
+//! feature levels and the change rules follow from the declarations.
 //!
 //! Uses no file, clock or network. The checks that need facts about a host are in `check_on_host`.
 
@@ -13,6 +14,7 @@ mod addons;
 mod address_prefix;
 mod authentication;
 mod backup;
+mod change;
 mod cidrs;
 mod cluster;
 mod component_config;
@@ -27,11 +29,13 @@ mod failover;
 mod fencing;
 mod fields;
 mod files;
+mod form;
 mod host_check;
 mod ineffective;
 mod kubelet_args;
 mod kubelet_signer;
 mod leader_election;
+mod level;
 mod limits;
 mod mapping;
 mod max_unavailable;
@@ -53,10 +57,11 @@ mod proxy;
 mod reading;
 mod registries;
 mod repair;
+mod rule;
 mod scalars;
 mod schedule;
-#[cfg(feature = "schema")]
 mod schema;
+mod section;
 mod security;
 mod service_ports;
 mod serving;
@@ -77,13 +82,11 @@ mod tests;
 #[cfg(test)]
 mod workload_tests;
 
-pub use addons::{
-    AddonsSpec, CorednsSpec, IMAGE_REPOSITORY, KubeProxySpec, KubeletSpec, LocalStorageSpec,
-    MetricsServerSpec, NetworkPolicySpec,
-};
+pub use addons::*;
 pub use address_prefix::{AddressPrefix, KnownNetworks, NotAnAddressPrefix};
 pub use authentication::{AuthenticationSpec, OidcIssuer};
 pub use backup::{BUILT_IN, BackupSpec, DirectorySpec, RetentionSpec, S3Spec, TargetSpec};
+pub use change::{Change, ChangeRefusal};
 pub use cidrs::Cidrs;
 pub use cluster::{
     API_PORT, API_VERSION, ApiServerSpec, BalanceMethod, BalancerSpec, ClusterSpec, ComponentSpec,
@@ -104,6 +107,7 @@ pub use files::{FILE_SECRET, FileSpec};
 pub use host_check::{HostFactsForSpec, InterfaceFacts, check_on_host, check_on_witness};
 pub use kubelet_args::NodeKubeletSpec;
 pub use leader_election::{LeaderElection, duration_text};
+pub use level::required_level;
 pub use limits::BalancerLimits;
 pub use max_unavailable::MaxUnavailable;
 pub use minor_version::complete_version;
@@ -121,7 +125,6 @@ pub use proxy::ProxySpec;
 pub use registries::{ANY_REGISTRY, RegistrySpec, split_url};
 pub use repair::RepairSpec;
 pub use schedule::Schedule;
-#[cfg(feature = "schema")]
 pub use schema::json_schema;
 pub use security::{KeyType, SecuritySpec};
 pub use serving::ServingCertificatesSpec;

@@ -1,56 +1,48 @@
 //! `spec.vip.onAcquire`: the command that tells a provider where the VIP is.
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::form::number;
 use super::problem::Code;
-use super::scalars;
+use super::rule::Rule;
+use super::section::{Shape, section};
 
-const TIMEOUT_S: u32 = 30;
-const PERIOD_S: u32 = 60;
-
-/// `spec.vip.onAcquire`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct OnAcquire {
-    /// The absolute path of an executable, followed by its arguments. It runs as root, and must be safe to repeat. Required.
-    #[cfg_attr(feature = "schema", schemars(length(min = 1), extend("items" = super::schema::strings(&["/etc/khactl/move-vip"]))))]
-    pub command: Vec<String>,
-    /// The time after which the command is killed and counts as failed.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 600), extend("default" = TIMEOUT_S)))]
-    pub timeout_seconds: u32,
-    /// The time between runs while the command succeeds.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 3600), extend("default" = PERIOD_S)))]
-    pub period_seconds: u32,
+section! {
+    /// `spec.vip.onAcquire`
+    #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    pub struct OnAcquire {
+        /// The absolute path of an executable, followed by its arguments. It runs as root, and must
+        /// be safe to repeat.
+        pub command: Vec<String> = command_line("/etc/khactl/move-vip"),
+        /// The time after which the command is killed and counts as failed.
+        pub timeout_seconds: u32 = number("a number of seconds", 1..=600).or(30),
+        /// The time between runs while the command succeeds.
+        pub period_seconds: u32 = number("a number of seconds", 1..=3600).or(60),
+    }
 }
 
-pub(super) fn read(r: &mut Reader, vip: &Fields<'_>) -> Option<OnAcquire> {
-    if !vip.has("onAcquire") {
-        return None;
-    }
-    let fields = r.section(
-        vip,
-        "onAcquire",
-        &["command", "timeoutSeconds", "periodSeconds"],
-    );
-    let command = command(r, &fields, "command", "/etc/khactl/move-vip");
-    let seconds = |max: u32| scalars::number("a number of seconds", 1..=max);
-    Some(OnAcquire {
-        command,
-        timeout_seconds: r.value(&fields, "timeoutSeconds", TIMEOUT_S, seconds(600)),
-        period_seconds: r.value(&fields, "periodSeconds", PERIOD_S, seconds(3600)),
+pub(super) fn command_line(example: &'static str) -> Rule<Vec<String>> {
+    Rule::new(Shape::Text.list(), Vec::new(), move |r, fields, name| {
+        Some(command(r, fields, name, example))
     })
+    .shown_required()
+    .shown_length(Some(1), None)
+    .example(example)
+}
+
+pub(super) fn optional_command_line(example: &'static str) -> Rule<Option<Vec<String>>> {
+    Rule::new(Shape::Text.list(), None, move |r, fields, name| {
+        Some(fields.has(name).then(|| command(r, fields, name, example)))
+    })
+    .omitted()
+    .shown_length(Some(1), None)
+    .example(example)
 }
 
 /// Reads a required command line, and never quotes it.
-pub(super) fn command(
-    r: &mut Reader,
-    fields: &Fields<'_>,
-    name: &str,
-    example: &str,
-) -> Vec<String> {
+fn command(r: &mut Reader, fields: &Fields<'_>, name: &str, example: &str) -> Vec<String> {
     let command = r.sequence(fields, name, argument).unwrap_or_default();
     let path = fields.path(name);
     let advice = format!("Write the executable and its arguments, for example [{example}].");

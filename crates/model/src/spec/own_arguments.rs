@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use super::fields::{Fields, Reader};
 use super::problem::Code;
+use super::rule::{Rule, custom};
+use super::{ExtraArgs, extra_args, reading};
 use crate::component::ComponentName;
 
 /// The component, its managed arguments, the reason, and the advice.
@@ -50,8 +52,17 @@ const MANAGED: [(ComponentName, &[&str], &str, &str); 5] = [
     ),
 ];
 
+/// The rule of a control plane component's `extraArgs`.
+pub(super) fn rule() -> Rule<ExtraArgs> {
+    custom(extra_args::FLAG_VALUES.map(), |r, section, _| {
+        let arguments = extra_args::arguments(r, section);
+        refuse(r, section, reading::component(section), &arguments);
+        arguments
+    })
+}
+
 /// Reports each managed argument in a component's `extraArgs`, at its own position.
-pub(crate) fn refuse(
+fn refuse(
     r: &mut Reader,
     section: &Fields<'_>,
     component: ComponentName,

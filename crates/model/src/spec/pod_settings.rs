@@ -2,57 +2,49 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
-
 use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::form::{number, text};
 use super::problem::Code;
-use super::tree::Value;
+use super::rule::{Rule, custom};
+use super::section::{Shape, section};
 use super::{scalars, units};
 
 const RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 
-/// The compute resources of a container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct Resources {
-    /// The reserved quantities of `cpu`, `memory` and `ephemeral-storage`.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub requests: BTreeMap<String, String>,
-    /// The maximum quantities of `cpu`, `memory` and `ephemeral-storage`.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub limits: BTreeMap<String, String>,
+section! {
+    /// The compute resources of a container.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct Resources {
+        /// The reserved quantities of `cpu`, `memory` and `ephemeral-storage`.
+        pub requests: BTreeMap<String, String> = custom(Shape::Text.map(), quantities).omitted(),
+        /// The maximum quantities of `cpu`, `memory` and `ephemeral-storage`.
+        pub limits: BTreeMap<String, String> = custom(Shape::Text.map(), quantities).omitted(),
+    }
+    then check_resources
 }
 
-/// A toleration, as in a Pod.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(inline, transform = super::schema::all_optional))]
-pub struct Toleration {
-    /// The taint's key. Without it, every key matches.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub key: Option<String>,
-    /// `Equal`, which is the default, or `Exists`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub operator: Option<String>,
-    /// The taint's value, for `Equal`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub value: Option<String>,
-    /// `NoSchedule`, `PreferNoSchedule` or `NoExecute`. Without it, every effect matches.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub effect: Option<String>,
-    /// How long a Pod stays on a node with a `NoExecute` taint.
-    #[serde(rename = "tolerationSeconds", skip_serializing_if = "Option::is_none")]
-    pub seconds: Option<u32>,
+section! {
+    /// A toleration, as in a Pod.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct Toleration {
+        /// The taint's key. Without it, every key matches.
+        pub key: Option<String> = unless_empty(label_key),
+        /// `Equal`, which is the default, or `Exists`.
+        pub operator: Option<String> = unless_empty(operator),
+        /// The taint's value, for `Equal`.
+        pub value: Option<String> = unless_empty(label_value),
+        /// `NoSchedule`, `PreferNoSchedule` or `NoExecute`. Without it, every effect matches.
+        pub effect: Option<String> = unless_empty(effect),
+        /// How long a Pod stays on a node with a `NoExecute` taint.
+        pub seconds: Option<u32> =
+            number("a number of seconds", 0..=u32::MAX).optional().named("tolerationSeconds"),
+    }
+    then check_toleration
 }
 
-/// `None` if no quantity is set.
-pub(super) fn resources(r: &mut Reader, addon: &Fields<'_>) -> Option<Resources> {
-    let known = ["requests", "limits"];
-    let section = r.section(addon, "resources", &known);
-    let [requests, limits] = known.map(|name| quantities(r, &section, name));
-    for (name, request) in &requests {
-        if let Some(limit) = limits.get(name)
+fn check_resources(r: &mut Reader, section: &Fields<'_>, read: &mut Resources) {
+    for (name, request) in &read.requests {
+        if let Some(limit) = read.limits.get(name)
             && units::quantity(request) > units::quantity(limit)
         {
             r.problem(
@@ -63,7 +55,6 @@ pub(super) fn resources(r: &mut Reader, addon: &Fields<'_>) -> Option<Resources>
             );
         }
     }
-    (!requests.is_empty() || !limits.is_empty()).then_some(Resources { requests, limits })
 }
 
 fn quantities(r: &mut Reader, parent: &Fields<'_>, name: &str) -> BTreeMap<String, String> {
@@ -89,30 +80,12 @@ fn quantity(resource: &str, scalar: Scalar<'_>) -> Result<String, Refusal> {
     }
 }
 
-pub(super) fn tolerations(r: &mut Reader, addon: &Fields<'_>) -> Option<Vec<Toleration>> {
-    let node = addon.node("tolerations")?;
-    let items = match &node.value {
-        Value::List(items) => items.as_slice(),
-        _ => std::slice::from_ref(node),
-    };
-    let known = ["key", "operator", "value", "effect", "tolerationSeconds"];
-    let read = items.iter().enumerate().map(|(index, item)| {
-        let path = addon.path(&format!("tolerations[{index}]"));
-        let fields = r.entries(Some(item), path.clone(), Some(&known));
-        toleration(r, &path, &fields)
-    });
-    Some(read.collect())
+pub(super) fn tolerations() -> Rule<Option<Vec<Toleration>>> {
+    custom(Shape::of::<Toleration>().list(), Reader::read_items).omitted()
 }
 
-fn toleration(r: &mut Reader, path: &str, fields: &Fields<'_>) -> Toleration {
-    let seconds = scalars::number("a number of seconds", 0..=u32::MAX);
-    let read = Toleration {
-        key: unless_empty(r, fields, "key", label_key),
-        operator: unless_empty(r, fields, "operator", operator),
-        value: unless_empty(r, fields, "value", label_value),
-        effect: unless_empty(r, fields, "effect", effect),
-        seconds: r.optional(fields, "tolerationSeconds", seconds),
-    };
+fn check_toleration(r: &mut Reader, fields: &Fields<'_>, read: &mut Toleration) {
+    let path = &fields.path;
     let exists = read.operator.as_deref() == Some("Exists");
     for (violated, message, advice) in [
         (
@@ -135,20 +108,16 @@ fn toleration(r: &mut Reader, path: &str, fields: &Fields<'_>) -> Toleration {
             r.problem(path, Code::Malformed, message, advice);
         }
     }
-    read
 }
 
 /// Kubernetes treats an empty string as an absent field.
-fn unless_empty(
-    r: &mut Reader,
-    fields: &Fields<'_>,
-    name: &str,
-    parse: fn(Scalar<'_>) -> Result<String, Refusal>,
-) -> Option<String> {
-    r.optional(fields, name, |scalar| {
-        (!scalar.text.is_empty()).then(|| parse(scalar)).transpose()
+fn unless_empty(parse: fn(Scalar<'_>) -> Result<String, Refusal>) -> Rule<Option<String>> {
+    Rule::new(Shape::Text, None, move |r, fields, name| {
+        r.optional(fields, name, |scalar| {
+            (!scalar.text.is_empty()).then(|| parse(scalar)).transpose()
+        })
     })
-    .flatten()
+    .omitted()
 }
 
 fn operator(scalar: Scalar<'_>) -> Result<String, Refusal> {
@@ -161,8 +130,8 @@ fn effect(scalar: Scalar<'_>) -> Result<String, Refusal> {
     scalars::word(scalar, &words, "a taint effect").map(str::to_owned)
 }
 
-pub(super) fn node_selector(r: &mut Reader, addon: &Fields<'_>) -> BTreeMap<String, String> {
-    r.map(addon, "nodeSelector", label_key, label_value)
+pub(super) fn node_selector() -> Rule<BTreeMap<String, String>> {
+    text(label_value).map_by(label_key).omitted()
 }
 
 fn is_label_name(text: &str) -> bool {

@@ -3,65 +3,53 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::fields::{Fields, Reader};
+use super::extra_args::FLAG_VALUES;
+use super::fields::Reader;
+use super::form::text;
 use super::pod_settings::{label_key, label_value};
 use super::problem::Code;
+use super::rule::{custom, unless_default};
+use super::section::section;
 use super::{
     ClusterSpec, ContainerdSpec, ExtraArgs, KubeletSpec, MaxUnavailable, NodesSpec, addons,
-    containerd, kubelet_args, scalars, taints,
+    kubelet_args, scalars, taints,
 };
 
 /// The label with a Node's pool. The API server does not let a kubelet set a label with this prefix.
 pub const POOL_LABEL: &str = "node-restriction.kubernetes.io/khactl-pool";
-const POOLS_MAX: usize = 64;
 
-/// `spec.nodes.pools.NAME`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct PoolSpec {
-    /// The directory of the pool's node bundle, which may be for another CPU architecture.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub bundle: Option<String>,
-    /// The most nodes that are drained at the same time while one of this pool is: 1 to 1000, or a percentage of the pool's nodes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(
-        feature = "schema",
-        schemars(schema_with = "super::schema::max_unavailable")
-    )]
-    pub max_unavailable: Option<MaxUnavailable>,
-    /// Added to `spec.nodes.labels`. A label replaces one with the same key.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, String>,
-    /// Added to `spec.nodes.taints`. A taint replaces one with the same key and effect.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::taint())))]
-    pub taints: Vec<String>,
-    /// Settings for the pool's kubelets.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub kubelet: Option<PoolKubeletSpec>,
-    /// Overrides fields of `spec.nodes.containerd`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub containerd: Option<ContainerdSpec>,
+section! {
+    /// `spec.nodes.pools.NAME`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct PoolSpec {
+        /// The directory of the pool's node bundle, which may be for another CPU architecture.
+        pub bundle: Option<String> = text(scalars::absolute_path).optional(),
+        /// The most nodes that are drained at the same time while one of this pool is: 1 to 1000,
+        /// or a percentage of the pool's nodes.
+        pub max_unavailable: Option<MaxUnavailable> = MaxUnavailable::form().optional().live(),
+        /// Added to `spec.nodes.labels`. A label replaces one with the same key.
+        pub labels: BTreeMap<String, String> = text(label_value).map_by(label_key).omitted().live(),
+        /// Added to `spec.nodes.taints`. A taint replaces one with the same key and effect.
+        pub taints: Vec<String> = taints::rule().live(),
+        /// Settings for the pool's kubelets.
+        pub kubelet: Option<PoolKubeletSpec> = unless_default(),
+        /// Overrides fields of `spec.nodes.containerd`.
+        pub containerd: Option<ContainerdSpec> = unless_default(),
+    }
 }
 
-/// `spec.nodes.pools.NAME.kubelet`
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct PoolKubeletSpec {
-    /// Fields of a `KubeletConfiguration`, merged over `spec.addons.kubelet.config`. A null removes a field.
-    #[serde(skip_serializing_if = "Map::is_empty")]
-    pub config: Map<String, Value>,
-    /// Added to `spec.nodes.kubelet.extraArgs`. A flag replaces one with the same name.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    #[cfg_attr(feature = "schema", schemars(with = "BTreeMap<String, String>", extend("additionalProperties" = super::schema::flag_values())))]
-    pub extra_args: ExtraArgs,
+section! {
+    /// `spec.nodes.pools.NAME.kubelet`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct PoolKubeletSpec {
+        /// Fields of a `KubeletConfiguration`, merged over `spec.addons.kubelet.config`. A null
+        /// removes a field.
+        pub config: Map<String, Value> = addons::config().omitted(),
+        /// Added to `spec.nodes.kubelet.extraArgs`. A flag replaces one with the same name.
+        pub extra_args: ExtraArgs = custom(FLAG_VALUES.map(), kubelet_args::arguments).omitted(),
+    }
 }
 
 impl NodesSpec {
@@ -146,48 +134,15 @@ fn merge(shared: &mut Map<String, Value>, own: Map<String, Value>) {
     }
 }
 
-pub(super) fn read(r: &mut Reader, section: &Fields<'_>) -> BTreeMap<String, PoolSpec> {
-    let known = [
-        "bundle",
-        "maxUnavailable",
-        "labels",
-        "taints",
-        "kubelet",
-        "containerd",
-    ];
-    let (path, mut pools) = (section.path("pools"), BTreeMap::new());
-    for (name, fields) in r.named_sections(section, "pools", &known) {
-        if !scalars::is_dns_label(&name) {
-            r.problem(
-                &format!("{path}.{name}"),
-                Code::Malformed,
-                "the pool's name is not a DNS label",
-                "Use 1 to 63 lower-case letters, digits and dashes, with a letter or a digit at both ends, for example gpu.",
-            );
-        }
-        pools.insert(name, pool(r, &fields));
-    }
-    if pools.len() > POOLS_MAX {
-        let message = format!("there are {} pools", pools.len());
-        let advice = format!("Write at most {POOLS_MAX}.");
-        r.problem(&path, Code::OutOfRange, message, advice);
-    }
-    pools
-}
-
-fn pool(r: &mut Reader, fields: &Fields<'_>) -> PoolSpec {
-    let section = r.section(fields, "kubelet", &["config", "extraArgs"]);
-    let kubelet = PoolKubeletSpec {
-        config: addons::config(r, &section),
-        extra_args: kubelet_args::arguments(r, &section),
-    };
-    PoolSpec {
-        bundle: r.optional(fields, "bundle", scalars::absolute_path),
-        max_unavailable: r.optional(fields, "maxUnavailable", MaxUnavailable::read),
-        labels: r.map(fields, "labels", label_key, label_value),
-        taints: taints::read(r, fields),
-        kubelet: (kubelet != PoolKubeletSpec::default()).then_some(kubelet),
-        containerd: containerd::read(r, fields),
+pub(super) fn check_name(r: &mut Reader, path: &str, name: &str) {
+    if !scalars::is_dns_label(name) {
+        r.problem(
+            path,
+            Code::Malformed,
+            "the pool's name is not a DNS label",
+            "Use 1 to 63 lower-case letters, digits and dashes, with a letter or a digit at both \
+             ends, for example gpu.",
+        );
     }
 }
 
@@ -264,7 +219,7 @@ mod tests {
                 "{nodes}: {problems:?}"
             );
         }
-        let many: Vec<_> = (0..=POOLS_MAX).map(|n| format!("p{n}: {{}}")).collect();
+        let many: Vec<_> = (0..=64).map(|n| format!("p{n}: {{}}")).collect();
         assert!(parse(&format!("pools: {{{}}}", many.join(", "))).is_err());
     }
 }

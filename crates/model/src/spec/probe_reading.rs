@@ -1,105 +1,128 @@
-//! Reads and validates the `probes` of a component.
+//! The `probes` of a component as they are written, and their checks. Each component has its own
+//! defaults.
 
 use super::fields::{Fields, Reader};
-use super::probes::{Exec, HttpGet, ProbeAction, ProbeSpec, Probes, TcpSocket};
+use super::form::{flag, milliseconds, number, port, text};
+use super::probes::{Exec, HealthScheme, HttpGet, ProbeAction, ProbeSpec, Probes, TcpSocket};
 use super::problem::Code;
+use super::rule::{Rule, custom, if_present};
 use super::scalars;
+use super::section::{Section, Shape, section};
 use crate::component::ComponentName;
 
-const ACTIONS: [&str; 3] = ["httpGet", "tcpSocket", "exec"];
-const FIELDS: [&str; 9] = [
-    "enabled",
-    "httpGet",
-    "tcpSocket",
-    "exec",
-    "initialDelayMs",
-    "periodMs",
-    "timeoutMs",
-    "successThreshold",
-    "failureThreshold",
-];
+section! {
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    struct WrittenProbes {
+        /// Checks whether the component has started. The other two probes begin after it succeeds.
+        startup: WrittenProbe = custom(Shape::of::<WrittenProbe>(), Reader::read_switch),
+        /// Checks whether the component is alive. If it fails, the component is restarted.
+        liveness: WrittenProbe = custom(Shape::of::<WrittenProbe>(), Reader::read_switch),
+        /// Checks whether the component can serve requests.
+        readiness: WrittenProbe = custom(Shape::of::<WrittenProbe>(), Reader::read_switch),
+    }
+}
 
-/// The probes below `parent`; `None` if they are the component's defaults.
-pub(crate) fn probes(
-    r: &mut Reader,
-    parent: &Fields<'_>,
-    component: ComponentName,
-) -> Option<Probes> {
-    let section = r.section(parent, "probes", &["startup", "liveness", "readiness"]);
-    let default = Probes::of(component);
-    let mut read = |name, default: &Option<ProbeSpec>| match default {
-        Some(default) => probe(r, &section, name, default, component),
-        None => None,
+section! {
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    struct WrittenProbe {
+        /// Set to false to disable the probe. No other field is allowed then.
+        enabled: Option<bool> = flag().optional(),
+        /// An HTTP request that must return a status from 200 to 399.
+        http_get: Option<WrittenHttpGet> = if_present(),
+        /// A TCP connection that must be accepted.
+        tcp_socket: Option<TcpSocket> = if_present(),
+        /// A command that must exit with status 0. It runs as the component's user.
+        exec: Option<Exec> = if_present(),
+        /// The delay between the start of the process and the first probe, in milliseconds.
+        initial_delay_ms: Option<u32> = milliseconds(0..=600_000).optional(),
+        /// The interval between probes, in milliseconds.
+        period_ms: Option<u32> = milliseconds(100..=600_000).optional(),
+        /// The time after which an unanswered probe fails, in milliseconds.
+        timeout_ms: Option<u32> = milliseconds(10..=600_000).optional(),
+        /// Consecutive successes for the probe to count as passed. Must be 1 for `startup` and
+        /// `liveness`.
+        success_threshold: Option<u16> = number("a probe count", 1..=20).optional(),
+        /// Consecutive failures for the probe to count as failed.
+        failure_threshold: Option<u16> = number("a probe count", 1..=1_000).optional(),
+    }
+    then refuse_conflicts
+}
+
+section! {
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    struct WrittenHttpGet {
+        /// Whether the request uses TLS. Without `port`, it must be the scheme that the component
+        /// serves on its own port.
+        scheme: Option<HealthScheme> = HealthScheme::form().optional(),
+        /// The request path.
+        path: Option<String> = text(scalars::request_path).optional().example("/readyz"),
+        /// The port to connect to. Defaults to the component's own port.
+        port: Option<u16> = port().optional(),
+    }
+}
+
+/// The rule of a component's `probes`. They are `None` if they are the component's defaults.
+pub(super) fn rule() -> Rule<Option<Probes>> {
+    custom(Shape::of::<WrittenProbes>(), probes).omitted()
+}
+
+fn probes(r: &mut Reader, parent: &Fields<'_>, name: &str) -> Option<Probes> {
+    let component = super::reading::component(parent);
+    let section = r.section(parent, name, &WrittenProbes::names());
+    let (written, default) = (WrittenProbes::read(r, &section), Probes::of(component));
+    let mut complete = |name, written: WrittenProbe, default: &Option<ProbeSpec>| {
+        let probe = written.over(default.as_ref()?, component)?;
+        check(r, &section.path(name), name, &probe, component);
+        Some(probe)
     };
     let probes = Probes {
-        startup: read("startup", &default.startup),
-        liveness: read("liveness", &default.liveness),
-        readiness: read("readiness", &default.readiness),
+        startup: complete("startup", written.startup, &default.startup),
+        liveness: complete("liveness", written.liveness, &default.liveness),
+        readiness: complete("readiness", written.readiness, &default.readiness),
     };
-    for (name, probe) in [
-        ("startup", &probes.startup),
-        ("liveness", &probes.liveness),
-        ("readiness", &probes.readiness),
-    ] {
-        if let Some(probe) = probe {
-            check(r, &section.path(name), name, probe, component);
-        }
-    }
     check_timing(r, &section, &probes);
     (probes != default).then_some(probes)
 }
 
-fn probe(
-    r: &mut Reader,
-    section: &Fields<'_>,
-    name: &str,
-    default: &ProbeSpec,
-    component: ComponentName,
-) -> Option<ProbeSpec> {
-    let fields = r.section_or(section, name, &FIELDS, "enabled");
-    if !r.value(&fields, "enabled", true, scalars::flag) {
-        if let Some(other) = FIELDS[1..].iter().find(|other| fields.has(other)) {
-            r.problem(
-                &fields.path(other),
-                Code::Exclusive,
-                format!("{other} is set, but enabled is false: the probe does not run"),
-                "Keep one of the two.",
-            );
-        }
-        return None;
+impl WrittenProbe {
+    /// The probe with the component's defaults for the absent fields, unless it is disabled.
+    fn over(self, default: &ProbeSpec, component: ComponentName) -> Option<ProbeSpec> {
+        let get = self.http_get.map(|get| HttpGet {
+            scheme: get.scheme.unwrap_or(Probes::scheme_of(component)),
+            path: get.path.unwrap_or_else(|| match &default.action {
+                ProbeAction::HttpGet(default) => default.path.clone(),
+                _ => "/".to_owned(),
+            }),
+            port: get.port,
+        });
+        let action = (get.map(ProbeAction::HttpGet))
+            .or(self.tcp_socket.map(ProbeAction::TcpSocket))
+            .or(self.exec.map(ProbeAction::Exec));
+        (self.enabled != Some(false)).then(|| ProbeSpec {
+            action: action.unwrap_or_else(|| default.action.clone()),
+            initial_delay_ms: self.initial_delay_ms.unwrap_or(default.initial_delay_ms),
+            period_ms: self.period_ms.unwrap_or(default.period_ms),
+            timeout_ms: self.timeout_ms.unwrap_or(default.timeout_ms),
+            success_threshold: self.success_threshold.unwrap_or(default.success_threshold),
+            failure_threshold: self.failure_threshold.unwrap_or(default.failure_threshold),
+        })
     }
-    let time = |low| scalars::number("a duration in milliseconds", low..=600_000_u32);
-    let count = |high| scalars::number("a probe count", 1..=high);
-    Some(ProbeSpec {
-        action: action(r, &fields, default, component),
-        initial_delay_ms: r.value(&fields, "initialDelayMs", default.initial_delay_ms, time(0)),
-        period_ms: r.value(&fields, "periodMs", default.period_ms, time(100)),
-        timeout_ms: r.value(&fields, "timeoutMs", default.timeout_ms, time(10)),
-        success_threshold: r.value(
-            &fields,
-            "successThreshold",
-            default.success_threshold,
-            count(20_u16),
-        ),
-        failure_threshold: r.value(
-            &fields,
-            "failureThreshold",
-            default.failure_threshold,
-            count(1_000_u16),
-        ),
-    })
 }
 
-fn action(
-    r: &mut Reader,
-    fields: &Fields<'_>,
-    default: &ProbeSpec,
-    component: ComponentName,
-) -> ProbeAction {
-    let given: Vec<&str> = ACTIONS
-        .into_iter()
-        .filter(|name| fields.has(name))
-        .collect();
+fn refuse_conflicts(r: &mut Reader, fields: &Fields<'_>, read: &mut WrittenProbe) {
+    let mut given = WrittenProbe::names();
+    given.retain(|name| *name != "enabled" && fields.has(name));
+    if let (Some(false), Some(other)) = (read.enabled, given.first()) {
+        let message = format!("{other} is set, but enabled is false: the probe does not run");
+        r.problem(
+            &fields.path(other),
+            Code::Exclusive,
+            message,
+            "Keep one of the two.",
+        );
+        return;
+    }
+    given.retain(|name| ["httpGet", "tcpSocket", "exec"].contains(name));
     if let [first, second, ..] = given[..] {
         r.problem(
             &fields.path(second),
@@ -107,52 +130,6 @@ fn action(
             format!("{second} and {first} are both set"),
             "Keep one of the two: a probe has one action.",
         );
-    }
-    match given.first() {
-        Some(&"httpGet") => {
-            let get = r.section(fields, "httpGet", &["scheme", "path", "port"]);
-            let path = match &default.action {
-                ProbeAction::HttpGet(default) => default.path.clone(),
-                _ => "/".to_owned(),
-            };
-            ProbeAction::HttpGet(HttpGet {
-                scheme: r.value(
-                    &get,
-                    "scheme",
-                    Probes::scheme_of(component),
-                    scalars::scheme,
-                ),
-                path: r.value(&get, "path", path, scalars::request_path),
-                port: r.optional(&get, "port", scalars::port),
-            })
-        }
-        Some(&"tcpSocket") => {
-            let socket = r.section(fields, "tcpSocket", &["port"]);
-            ProbeAction::TcpSocket(TcpSocket {
-                port: r.optional(&socket, "port", scalars::port),
-            })
-        }
-        Some(_) => {
-            let exec = r.section(fields, "exec", &["command"]);
-            let command = r
-                .sequence(&exec, "command", scalars::text)
-                .unwrap_or_default();
-            let path = exec.path("command");
-            if !command
-                .first()
-                .is_some_and(|binary| binary.starts_with('/'))
-                && !r.is_broken(&path)
-            {
-                r.problem(
-                    &path,
-                    Code::Malformed,
-                    "the command does not begin with an absolute path",
-                    "Write the binary and its arguments, for example [/usr/bin/test, -e, /run/ready].",
-                );
-            }
-            ProbeAction::Exec(Exec { command })
-        }
-        None => default.action.clone(),
     }
 }
 

@@ -3,6 +3,12 @@
 
 use serde::{Serialize, Serializer};
 
+use super::fields::{Fields, Reader};
+use super::form::{Form, port, word};
+use super::problem::Code;
+use super::rule::custom;
+use super::scalars;
+use super::section::{Shape, section};
 use crate::component::ComponentName;
 
 /// Period and timeout of a readiness probe. Each probe costs the component a TLS handshake, and the balancers run their own checks.
@@ -14,15 +20,11 @@ const STATUS_READINESS_MS: [u32; 2] = [5_000, 1_000];
 /// The three probes of a component. `None` is a disabled probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Probes {
-    /// Checks whether the component has started. The other two probes begin after it succeeds.
     #[serde(serialize_with = "written")]
     pub startup: Option<ProbeSpec>,
-    /// Checks whether the component is alive. If it fails, the component is restarted.
     #[serde(serialize_with = "written")]
     pub liveness: Option<ProbeSpec>,
-    /// Checks whether the component can serve requests.
     #[serde(serialize_with = "written")]
     pub readiness: Option<ProbeSpec>,
 }
@@ -30,27 +32,13 @@ pub struct Probes {
 /// One probe: its action, timing and thresholds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct ProbeSpec {
-    /// The check to perform.
     #[serde(flatten)]
-    #[cfg_attr(feature = "schema", schemars(with = "super::schema::ProbeChoice"))]
     pub action: ProbeAction,
-    /// The delay between the start of the process and the first probe, in milliseconds.
-    #[cfg_attr(feature = "schema", schemars(range(min = 0, max = 600_000)))]
     pub initial_delay_ms: u32,
-    /// The interval between probes, in milliseconds.
-    #[cfg_attr(feature = "schema", schemars(range(min = 100, max = 600_000)))]
     pub period_ms: u32,
-    /// The time after which an unanswered probe fails, in milliseconds.
-    #[cfg_attr(feature = "schema", schemars(range(min = 10, max = 600_000)))]
     pub timeout_ms: u32,
-    /// Consecutive successes for the probe to count as passed. Must be 1 for `startup` and `liveness`.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 20)))]
     pub success_threshold: u16,
-    /// Consecutive failures for the probe to count as failed.
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 1000)))]
     pub failure_threshold: u16,
 }
 
@@ -69,24 +57,16 @@ pub enum ProbeAction {
 /// `httpGet`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct HttpGet {
-    /// Whether the request uses TLS. Without `port`, it must be the scheme that the component serves on its own port.
     pub scheme: HealthScheme,
-    /// The request path.
-    #[cfg_attr(feature = "schema", schemars(example = &"/readyz"))]
     pub path: String,
-    /// The port to connect to. Defaults to the component's own port.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 65_535)))]
     pub port: Option<u16>,
 }
 
 /// `spec.balancer.health.scheme`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum HealthScheme {
     /// TLS.
     #[default]
@@ -96,6 +76,10 @@ pub enum HealthScheme {
 }
 
 impl HealthScheme {
+    pub(super) fn form() -> Form<Self> {
+        word("a scheme", &[Self::Https, Self::Http])
+    }
+
     /// The name in the spec.
     pub const fn name(self) -> &'static str {
         match self {
@@ -105,26 +89,40 @@ impl HealthScheme {
     }
 }
 
-/// `tcpSocket`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct TcpSocket {
-    /// The port to connect to. Defaults to the component's own port.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 65_535)))]
-    pub port: Option<u16>,
+section! {
+    /// `tcpSocket`
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct TcpSocket {
+        /// The port to connect to. Defaults to the component's own port.
+        pub port: Option<u16> = port().optional(),
+    }
 }
 
-/// `exec`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct Exec {
-    /// The absolute path of the binary, followed by its arguments.
-    #[cfg_attr(feature = "schema", schemars(length(min = 1), extend("items" = super::schema::strings(&["/usr/bin/true"]))))]
-    pub command: Vec<String>,
+section! {
+    /// `exec`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct Exec {
+        /// The absolute path of the binary, followed by its arguments.
+        pub command: Vec<String> = custom(Shape::Text.list(), command)
+            .shown_required()
+            .shown_length(Some(1), None)
+            .example("/usr/bin/true"),
+    }
+}
+
+fn command(r: &mut Reader, exec: &Fields<'_>, name: &str) -> Vec<String> {
+    let command = r.sequence(exec, name, scalars::text).unwrap_or_default();
+    let path = exec.path(name);
+    let is_absolute = command.first().is_some_and(|it| it.starts_with('/'));
+    if !is_absolute && !r.is_broken(&path) {
+        r.problem(
+            &path,
+            Code::Malformed,
+            "the command does not begin with an absolute path",
+            "Write the binary and its arguments, for example [/usr/bin/test, -e, /run/ready].",
+        );
+    }
+    command
 }
 
 impl ProbeSpec {

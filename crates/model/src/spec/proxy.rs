@@ -2,38 +2,36 @@
 
 use std::net::IpAddr;
 
-use serde::Serialize;
-
 use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::form::text;
 use super::problem::Code;
 use super::registries::{has_web_scheme, is_authority, require_both, split_url, username};
+use super::rule::custom;
 use super::scalars;
+use super::section::{Shape, section};
 
-/// `spec.nodes.proxy`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct ProxySpec {
-    /// The proxy's URL for mirrors that use plain HTTP.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(example = &"http://proxy.example.org:3128"))]
-    pub http: Option<String>,
-    /// The proxy's URL for registries and mirrors that use HTTPS.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(example = &"http://proxy.example.org:3128"))]
-    pub https: Option<String>,
-    /// Names, domains, addresses and ranges that are reached directly. khactl adds loopback, the node's address, the VIPs, the
-    /// endpoint, the pod and Service ranges, and the cluster's domain. Entries may also be separated by commas, as in `NO_PROXY`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&[".example.org"]))))]
-    pub no_proxy: Vec<String>,
-    /// The user that the nodes log in to the proxy as. Requires `passwordFile`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub username: Option<String>,
-    /// A file with the password. A final line break is ignored.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub password_file: Option<String>,
+section! {
+    /// `spec.nodes.proxy`
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ProxySpec {
+        /// The proxy's URL for mirrors that use plain HTTP.
+        pub http: Option<String> = text(url).optional().example("http://proxy.example.org:3128"),
+        /// The proxy's URL for registries and mirrors that use HTTPS.
+        pub https: Option<String> = text(url).optional().example("http://proxy.example.org:3128"),
+        /// Names, domains, addresses and ranges that are reached directly. khactl adds loopback,
+        /// the node's address, the VIPs, the endpoint, the pod and Service ranges, and the
+        /// cluster's domain. Entries may also be separated by commas, as in `NO_PROXY`.
+        pub no_proxy: Vec<String> = custom(Shape::Text.list(), |r, proxy, name| {
+            r.list(proxy, name, exceptions).unwrap_or_default().concat()
+        })
+            .omitted()
+            .example(".example.org"),
+        /// The user that the nodes log in to the proxy as. Requires `passwordFile`.
+        pub username: Option<String> = text(username).optional(),
+        /// A file with the password. A final line break is ignored.
+        pub password_file: Option<String> = text(scalars::absolute_path).optional(),
+    }
+    then check
 }
 
 impl ProxySpec {
@@ -58,12 +56,7 @@ impl ProxySpec {
     }
 }
 
-pub(super) fn read(r: &mut Reader, nodes: &Fields<'_>) -> Option<Box<ProxySpec>> {
-    if !nodes.has("proxy") {
-        return None;
-    }
-    let known = ["http", "https", "noProxy", "username", "passwordFile"];
-    let section = r.section(nodes, "proxy", &known);
+fn check(r: &mut Reader, section: &Fields<'_>, _: &mut ProxySpec) {
     let path = section.path("https");
     if !section.has("https") && !r.is_broken(&path) {
         let advice = "Write the proxy's URL there, for example http://proxy.example.org:3128.";
@@ -74,17 +67,7 @@ pub(super) fn read(r: &mut Reader, nodes: &Fields<'_>) -> Option<Box<ProxySpec>>
             r.missing(&path, advice);
         }
     }
-    require_both(r, &section, ["username", "passwordFile"]);
-    Some(Box::new(ProxySpec {
-        http: r.optional(&section, "http", url),
-        https: r.optional(&section, "https", url),
-        no_proxy: r
-            .list(&section, "noProxy", exceptions)
-            .unwrap_or_default()
-            .concat(),
-        username: r.optional(&section, "username", username),
-        password_file: r.optional(&section, "passwordFile", scalars::absolute_path),
-    }))
+    require_both(r, section, ["username", "passwordFile"]);
 }
 
 fn url(scalar: Scalar<'_>) -> Result<String, Refusal> {

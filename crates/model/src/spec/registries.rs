@@ -1,89 +1,64 @@
 //! `spec.nodes.registries`: each registry's mirrors, certificates and login.
 
-use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 
-use serde::Serialize;
-
 use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::form::text;
 use super::problem::Code;
+use super::section::{Section, section};
 use super::{ClusterSpec, scalars};
 
-/// The entry with the mirrors of every registry that has no mirrors or certificates of its own. Requires feature level 4.
+/// The entry with the mirrors of every registry that has no mirrors or certificates of its own.
 pub const ANY_REGISTRY: &str = "*";
 
-/// One entry of `spec.nodes.registries`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
-pub struct RegistrySpec {
-    /// The URLs that containerd tries before the registry itself, in this order. A path that contains `/v2/` is used as it is, and
-    /// `/v2` is added to any other. A mirror's own CA and login are in an entry with the mirror's name.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&["https://harbor.example.org/v2/hub"]))))]
-    pub mirrors: Vec<String>,
-    /// A PEM file with CAs to trust for this registry, in addition to the node's own.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ca_file: Option<String>,
-    /// A PEM file with the nodes' client certificate. Requires `keyFile`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cert_file: Option<String>,
-    /// A PEM file with the unencrypted key of `certFile`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub key_file: Option<String>,
-    /// The user that the nodes log in as. Requires `passwordFile`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub username: Option<String>,
-    /// A file with the password or access token. A final line break is ignored.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub password_file: Option<String>,
+section! {
+    /// One entry of `spec.nodes.registries`.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct RegistrySpec {
+        /// The URLs that containerd tries before the registry itself, in this order. A path that
+        /// contains `/v2/` is used as it is, and `/v2` is added to any other. A mirror's own CA and
+        /// login are in an entry with the mirror's name.
+        pub mirrors: Vec<String> =
+            text(mirror).list().omitted().example("https://harbor.example.org/v2/hub"),
+        /// A PEM file with CAs to trust for this registry, in addition to the node's own.
+        pub ca_file: Option<String> = text(scalars::absolute_path).optional(),
+        /// A PEM file with the nodes' client certificate. Requires `keyFile`.
+        pub cert_file: Option<String> = text(scalars::absolute_path).optional(),
+        /// A PEM file with the unencrypted key of `certFile`.
+        pub key_file: Option<String> = text(scalars::absolute_path).optional(),
+        /// The user that the nodes log in as. Requires `passwordFile`.
+        pub username: Option<String> = text(username).optional(),
+        /// A file with the password or access token. A final line break is ignored.
+        pub password_file: Option<String> = text(scalars::absolute_path).optional(),
+    }
+    then check
 }
 
-pub(super) fn read(r: &mut Reader, nodes: &Fields<'_>) -> BTreeMap<String, RegistrySpec> {
-    let known = [
-        "mirrors",
-        "caFile",
-        "certFile",
-        "keyFile",
-        "username",
-        "passwordFile",
-    ];
-    let mut registries = BTreeMap::new();
-    for (name, section) in r.named_sections(nodes, "registries", &known) {
-        if name == ANY_REGISTRY {
-            if let Some(field) = known
-                .into_iter()
-                .find(|field| *field != "mirrors" && section.has(field))
-            {
-                r.problem(
-                    &section.path(field),
-                    Code::Exclusive,
-                    "the entry for all registries can have only mirrors",
-                    "Put certificates and logins into an entry with the name of the mirror or registry.",
-                );
-            }
-        } else if !is_authority(&name) {
-            r.problem(
-                &format!("{}.{name}", nodes.path("registries")),
-                Code::Malformed,
-                "this is not a registry",
-                "Write HOST or HOST:PORT in lower case, as in an image's name, for example docker.io.",
-            );
-        }
-        require_both(r, &section, ["certFile", "keyFile"]);
-        require_both(r, &section, ["username", "passwordFile"]);
-        let registry = RegistrySpec {
-            mirrors: r.list(&section, "mirrors", mirror).unwrap_or_default(),
-            ca_file: r.optional(&section, "caFile", scalars::absolute_path),
-            cert_file: r.optional(&section, "certFile", scalars::absolute_path),
-            key_file: r.optional(&section, "keyFile", scalars::absolute_path),
-            username: r.optional(&section, "username", username),
-            password_file: r.optional(&section, "passwordFile", scalars::absolute_path),
-        };
-        registries.insert(name, registry);
+pub(super) fn check_name(r: &mut Reader, path: &str, name: &str) {
+    if name != ANY_REGISTRY && !is_authority(name) {
+        r.problem(
+            path,
+            Code::Malformed,
+            "this is not a registry",
+            "Write HOST or HOST:PORT in lower case, as in an image's name, for example docker.io.",
+        );
     }
-    registries
+}
+
+fn check(r: &mut Reader, section: &Fields<'_>, _: &mut RegistrySpec) {
+    let mut names = RegistrySpec::names().into_iter();
+    if section.path.strip_prefix("spec.nodes.registries.") == Some(ANY_REGISTRY)
+        && let Some(field) = names.find(|field| *field != "mirrors" && section.has(field))
+    {
+        r.problem(
+            &section.path(field),
+            Code::Exclusive,
+            "the entry for all registries can have only mirrors",
+            "Put certificates and logins into an entry with the name of the mirror or registry.",
+        );
+    }
+    require_both(r, section, ["certFile", "keyFile"]);
+    require_both(r, section, ["username", "passwordFile"]);
 }
 
 /// Refuses a login that containerd would send unencrypted. It chooses a login by host and port, whatever the scheme.

@@ -1,78 +1,40 @@
 //! `spec.repair`: whether and how often the leader repairs hosts and defragments etcd by itself.
 
-use serde::{Serialize, Serializer};
-
-use super::fields::{Fields, Reader, Refusal, Scalar};
-use super::scalars;
+use super::fields::{Refusal, Scalar};
+use super::form::{flag, text};
+use super::section::section;
 
 const INTERVAL_MAX_S: u32 = 24 * 3_600;
 const UNITS: [(&str, u32); 3] = [("h", 3_600), ("m", 60), ("s", 1)];
 
-/// `spec.repair`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
-pub struct RepairSpec {
-    /// Whether the leader rebuilds damaged hosts, defragments etcd and clears its alarms by itself. From feature level 3, also
-    /// whether a node rebuilds containerd's damaged state.
-    pub automatic: bool,
-    /// The least time between two automatic repairs of the same data on one host, from 1s to 24h.
-    #[serde(rename = "minInterval", serialize_with = "with_unit")]
-    #[cfg_attr(feature = "schema", schemars(with = "String"))]
-    pub min_interval_s: u32,
-}
-
-impl Default for RepairSpec {
-    fn default() -> Self {
-        Self {
-            automatic: true,
-            min_interval_s: 600,
-        }
+section! {
+    /// `spec.repair`
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct RepairSpec {
+        /// Whether the leader rebuilds damaged hosts, defragments etcd and clears its alarms by
+        /// itself. It also decides whether a node rebuilds containerd's damaged state.
+        pub automatic: bool = flag().or(true),
+        /// The least time between two automatic repairs of the same data on one host, from 1s to
+        /// 24h.
+        pub min_interval_s: u32 =
+            text(interval).or(600).named("minInterval").written_as(|seconds| with_unit(*seconds)),
     }
 }
 
-impl RepairSpec {
-    #[expect(
-        clippy::trivially_copy_pass_by_ref,
-        reason = "serde passes a reference"
-    )]
-    pub(super) fn is_default(&self) -> bool {
-        *self == Self::default()
+/// The stored form of an interval. 0 stands for `never`.
+pub(super) fn with_unit(seconds: u32) -> String {
+    if seconds == 0 {
+        return "never".to_owned();
     }
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-pub(super) fn with_unit<S: Serializer>(seconds: &u32, serializer: S) -> Result<S::Ok, S::Error> {
     let whole = UNITS.iter().find(|(_, size)| seconds.is_multiple_of(*size));
     let (unit, size) = whole.unwrap_or(&UNITS[2]);
-    serializer.collect_str(&format_args!("{}{unit}", seconds / size))
+    format!("{}{unit}", seconds / size)
 }
 
-#[expect(
-    clippy::ref_option,
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde passes a reference"
-)]
-pub(super) fn optional_with_unit<S: Serializer>(
-    seconds: &Option<u32>,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    match seconds {
-        Some(0) => serializer.serialize_str("never"),
-        Some(seconds) => with_unit(seconds, serializer),
-        None => serializer.serialize_none(),
-    }
-}
-
-pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> RepairSpec {
-    let repair = r.section(spec, "repair", &["automatic", "minInterval"]);
-    let default = RepairSpec::default();
-    RepairSpec {
-        automatic: r.value(&repair, "automatic", default.automatic, scalars::flag),
-        min_interval_s: r.value(&repair, "minInterval", default.min_interval_s, interval),
+pub(super) fn interval_or_never(scalar: Scalar<'_>) -> Result<u32, Refusal> {
+    match scalar.text {
+        "never" => Ok(0),
+        _ => interval(scalar),
     }
 }
 

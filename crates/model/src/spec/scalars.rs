@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use super::cluster::{BalanceMethod, Interface, KubernetesVersion, Mode, Profile};
+use super::AddressPrefix;
+use super::cluster::{Interface, KubernetesVersion};
 use super::fields::{Refusal, Scalar};
-use super::{AddressPrefix, HealthScheme};
 
 /// Longest DNS label (RFC 1035, 2.3.4).
 const LABEL_BYTES_MAX: usize = 63;
@@ -21,6 +21,12 @@ pub(crate) fn text(scalar: Scalar<'_>) -> Result<String, Refusal> {
             "Write it on one line, in printable characters.",
         ));
     }
+    Ok(scalar.text.to_owned())
+}
+
+/// Any text, also with line breaks.
+#[expect(clippy::unnecessary_wraps, reason = "it has the type of a parser")]
+pub(crate) fn verbatim(scalar: Scalar<'_>) -> Result<String, Refusal> {
     Ok(scalar.text.to_owned())
 }
 
@@ -64,10 +70,6 @@ where
                 Refusal::out_of_range(format!("is not {what} from {low} to {high}"), advice)
             })
     }
-}
-
-pub(crate) fn port(scalar: Scalar<'_>) -> Result<u16, Refusal> {
-    number("a port", 1..=u16::MAX)(scalar)
 }
 
 /// Lower-case letters, digits and dashes, without a leading or trailing dash (RFC 1123).
@@ -267,15 +269,15 @@ pub(crate) fn kubernetes_version(scalar: Scalar<'_>) -> Result<KubernetesVersion
 /// One of a few words, in any letter case.
 pub(super) fn word<T: Copy>(
     scalar: Scalar<'_>,
-    words: &[(&'static str, T)],
+    words: &[(impl AsRef<str>, T)],
     what: &str,
 ) -> Result<T, Refusal> {
     words
         .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(scalar.text))
+        .find(|(name, _)| name.as_ref().eq_ignore_ascii_case(scalar.text))
         .map(|(_, value)| *value)
         .ok_or_else(|| {
-            let names: Vec<&str> = words.iter().map(|(name, _)| *name).collect();
+            let names: Vec<&str> = words.iter().map(|(name, _)| name.as_ref()).collect();
             Refusal::malformed(
                 format!("is not {what}"),
                 format!("Write one of {}.", names.join(", ")),
@@ -283,42 +285,13 @@ pub(super) fn word<T: Copy>(
         })
 }
 
-pub(crate) fn profile(scalar: Scalar<'_>) -> Result<Profile, Refusal> {
-    let words = [
-        ("lan", Profile::Lan),
-        ("fast", Profile::Fast),
-        ("wan", Profile::Wan),
-    ];
-    word(scalar, &words, "a lease profile")
-}
-
-pub(crate) fn method(scalar: Scalar<'_>) -> Result<BalanceMethod, Refusal> {
-    let words = [
-        BalanceMethod::RoundRobin,
-        BalanceMethod::WeightedRoundRobin,
-        BalanceMethod::LeastConnections,
-        BalanceMethod::SourceHash,
-    ]
-    .map(|method| (method.name(), method));
-    word(scalar, &words, "a balancing method")
-}
-
-pub(crate) fn scheme(scalar: Scalar<'_>) -> Result<HealthScheme, Refusal> {
-    let words = [HealthScheme::Https, HealthScheme::Http].map(|scheme| (scheme.name(), scheme));
-    word(scalar, &words, "a scheme")
-}
-
-pub(crate) fn mode(scalar: Scalar<'_>) -> Result<Mode, Refusal> {
-    word(
-        scalar,
-        &[("managed", Mode::Managed), ("external", Mode::External)],
-        "a mode",
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn port(scalar: Scalar<'_>) -> Result<u16, Refusal> {
+        number("a port", 1..=u16::MAX)(scalar)
+    }
 
     fn plain(text: &str) -> Scalar<'_> {
         Scalar { text, plain: true }

@@ -2,53 +2,57 @@
 
 use serde::Serialize;
 
-use super::fields::{Fields, Reader};
+use super::ClusterSpec;
+use super::fields::Reader;
+use super::form::{flag, word};
 use super::problem::Code;
-use super::{ClusterSpec, scalars};
-use crate::component::ComponentName;
+use super::section::section;
+use crate::component::ComponentName::{KubeApiserver, KubeControllerManager, KubeScheduler};
 
-/// `spec.security`
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub struct SecuritySpec {
-    /// Whether Secrets are encrypted in etcd with a key that khactl manages. It cannot be turned
-    /// off again. A new cluster gets `true`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub encrypt_secrets: Option<bool>,
-    /// Whether the API servers write an audit log to `/var/log/khactl/audit`, at most 1.1 GB on
-    /// each host. A new cluster gets `true`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub audit: Option<bool>,
-    /// Whether the Kubernetes components serve `/debug/pprof`. A new cluster gets `false`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub profiling: Option<bool>,
-    /// Whether kube-controller-manager and kube-scheduler serve with certificates of the cluster
-    /// CA, and not with self-signed ones. A new cluster gets `true`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub controller_certificates: Option<bool>,
-    /// The type of the service account key that `khactl init` or the next rotation generates. Some
-    /// cloud identity services accept only `rsa`, which a new cluster gets.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub service_account_key: Option<KeyType>,
-    /// Whether Pod Security enforces `baseline` outside kube-system, unless `extraArgs` names an
-    /// admission configuration. A new cluster gets `true`. Requires feature level 7.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub pod_security: Option<bool>,
-    /// Whether the API servers verify the kubelets' certificates, if khactl signs all of them. A
-    /// new cluster gets `true`. Requires feature level 7.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub verify_kubelets: Option<bool>,
-    /// Whether `NodeRestriction` stays on when `extraArgs` enables other admission plug-ins. A new
-    /// cluster gets `true`. Requires feature level 7.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub node_restriction: Option<bool>,
+section! {
+    /// `spec.security`
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct SecuritySpec {
+        /// Whether Secrets are encrypted in etcd with a key that khactl manages. It cannot be
+        /// turned off again. A new cluster gets `true`.
+        pub encrypt_secrets: Option<bool> = flag().optional().live(),
+        /// Whether the API servers write an audit log to `/var/log/khactl/audit`, at most 1.1 GB on
+        /// each host. A new cluster gets `true`.
+        pub audit: Option<bool> =
+            flag().optional().restarts(&[KubeApiserver], |spec| spec.security.audits()),
+        /// Whether the Kubernetes components serve `/debug/pprof`. A new cluster gets `false`.
+        pub profiling: Option<bool> = flag()
+            .optional()
+            .restarts(&[KubeApiserver, KubeControllerManager, KubeScheduler], |spec| {
+                spec.security.profiles()
+            }),
+        /// Whether kube-controller-manager and kube-scheduler serve with certificates of the
+        /// cluster CA, and not with self-signed ones. A new cluster gets `true`.
+        pub controller_certificates: Option<bool> = flag()
+            .optional()
+            .restarts(&[KubeControllerManager, KubeScheduler], |spec| {
+                spec.security.has_controller_certificates()
+            }),
+        /// The type of the service account key that `khactl init` or the next rotation generates.
+        /// Some cloud identity services accept only `rsa`, which a new cluster gets.
+        pub service_account_key: Option<KeyType> =
+            word("a key type", &[KeyType::Ecdsa, KeyType::Rsa]).optional().live(),
+        /// Whether Pod Security enforces `baseline` outside kube-system, unless `extraArgs` names
+        /// an admission configuration. A new cluster gets `true`.
+        pub pod_security: Option<bool> = flag().optional().level(7).rolled_out(),
+        /// Whether the API servers verify the kubelets' certificates, if khactl signs all of them.
+        /// A new cluster gets `true`.
+        pub verify_kubelets: Option<bool> =
+            flag().optional().level(7).restarts(&[KubeApiserver], ClusterSpec::verifies_kubelets),
+        /// Whether `NodeRestriction` stays on when `extraArgs` enables other admission plug-ins. A
+        /// new cluster gets `true`.
+        pub node_restriction: Option<bool> = flag().optional().level(7).rolled_out(),
+    }
 }
 
 /// `spec.security.serviceAccountKey`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum KeyType {
     /// P-256.
     Ecdsa,
@@ -57,14 +61,6 @@ pub enum KeyType {
 }
 
 impl SecuritySpec {
-    #[expect(
-        clippy::trivially_copy_pass_by_ref,
-        reason = "serde passes a reference"
-    )]
-    pub(super) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Whether `encryptSecrets` is on.
     pub fn encrypts(self) -> bool {
         self.encrypt_secrets == Some(true)
@@ -93,12 +89,15 @@ impl SecuritySpec {
     /// Releases up to 0.7.0 stored all of their five fields if one was set. In such a section, an
     /// unsafe value is not known to be the operator's choice.
     pub fn is_written_out(self) -> bool {
-        let newer = [
-            self.pod_security,
-            self.verify_kubelets,
-            self.node_restriction,
-        ];
-        self.has_older_fields() && newer == [None; 3]
+        let older = Self {
+            encrypt_secrets: self.encrypt_secrets,
+            audit: self.audit,
+            profiling: self.profiling,
+            controller_certificates: self.controller_certificates,
+            service_account_key: self.service_account_key,
+            ..Self::default()
+        };
+        self.has_older_fields() && self == older
     }
 
     /// Whether it has all five fields of those releases.
@@ -143,44 +142,6 @@ impl SecuritySpec {
             ),
             ..self
         }
-    }
-
-    /// Whether a change to `other` changes the component's arguments.
-    pub fn restarts(self, other: Self, component: ComponentName) -> bool {
-        let own = match component {
-            ComponentName::Khavip | ComponentName::Etcd => return false,
-            ComponentName::KubeApiserver => self.audits() != other.audits(),
-            _ => self.has_controller_certificates() != other.has_controller_certificates(),
-        };
-        own || self.profiles() != other.profiles()
-    }
-}
-
-pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> SecuritySpec {
-    let known = [
-        "encryptSecrets",
-        "audit",
-        "profiling",
-        "controllerCertificates",
-        "serviceAccountKey",
-        "podSecurity",
-        "verifyKubelets",
-        "nodeRestriction",
-    ];
-    let section = r.section(spec, "security", &known);
-    let mut flag = |name| r.optional(&section, name, scalars::flag);
-    SecuritySpec {
-        encrypt_secrets: flag("encryptSecrets"),
-        audit: flag("audit"),
-        profiling: flag("profiling"),
-        controller_certificates: flag("controllerCertificates"),
-        pod_security: flag("podSecurity"),
-        verify_kubelets: flag("verifyKubelets"),
-        node_restriction: flag("nodeRestriction"),
-        service_account_key: r.optional(&section, "serviceAccountKey", |scalar| {
-            let types = [("ecdsa", KeyType::Ecdsa), ("rsa", KeyType::Rsa)];
-            scalars::word(scalar, &types, "a key type")
-        }),
     }
 }
 

@@ -2,22 +2,21 @@
 
 use std::net::IpAddr;
 
-use serde::Serialize;
-
-use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::fields::{Refusal, Scalar};
+use super::form::text;
+use super::section::section;
 use super::{AddressPrefix, scalars};
 
-/// `spec.servingCertificates`. The default allows nothing.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(default))]
-pub struct ServingCertificatesSpec {
-    /// The allowed DNS names. One `*` in the first label matches any text without a dot.
-    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&["*.nodes.example.org"]))))]
-    pub names: Vec<String>,
-    /// The networks of the allowed addresses.
-    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>", extend("items" = super::schema::strings(&["10.77.0.0/24"]))))]
-    pub addresses: Vec<AddressPrefix>,
+section! {
+    /// `spec.servingCertificates`. The default allows nothing.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ServingCertificatesSpec {
+        /// The allowed DNS names. One `*` in the first label matches any text without a dot.
+        pub names: Vec<String> = text(pattern).list().example("*.nodes.example.org"),
+        /// The networks of the allowed addresses.
+        pub addresses: Vec<AddressPrefix> =
+            text(|it| scalars::network("10.77.0.0/24")(it)).list().example("10.77.0.0/24"),
+    }
 }
 
 impl ServingCertificatesSpec {
@@ -36,17 +35,6 @@ impl ServingCertificatesSpec {
     pub fn allows_address(&self, address: IpAddr) -> bool {
         self.addresses.iter().any(|range| range.contains(address))
     }
-}
-
-pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> Option<ServingCertificatesSpec> {
-    let section = r.section(spec, "servingCertificates", &["names", "addresses"]);
-    let names = r.list(&section, "names", pattern);
-    let addresses = r.list(&section, "addresses", scalars::network("10.77.0.0/24"));
-    spec.has("servingCertificates")
-        .then(|| ServingCertificatesSpec {
-            names: names.unwrap_or_default(),
-            addresses: addresses.unwrap_or_default(),
-        })
 }
 
 fn pattern(scalar: Scalar<'_>) -> Result<String, Refusal> {

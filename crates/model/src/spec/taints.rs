@@ -2,16 +2,26 @@
 
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::pod_settings::{label_key, label_value};
+use super::rule::{Rule, custom};
 use super::scalars;
+use super::section::Shape;
 use super::tree::{Node, Value};
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
-pub(super) fn read(r: &mut Reader, section: &Fields<'_>) -> Vec<String> {
-    let Some(node) = section.node("taints") else {
+pub(super) fn rule() -> Rule<Vec<String>> {
+    let taint = Shape::Schema(
+        r#"{"type": ["string", "object"], "required": ["key", "effect"],
+            "examples": ["dedicated=batch:NoSchedule"]}"#,
+    );
+    custom(taint.list(), read).omitted()
+}
+
+fn read(r: &mut Reader, section: &Fields<'_>, name: &str) -> Vec<String> {
+    let Some(node) = section.node(name) else {
         return Vec::new();
     };
-    let path = section.path("taints");
+    let path = section.path(name);
     let Value::List(items) = &node.value else {
         return item(r, node, path).into_iter().collect();
     };

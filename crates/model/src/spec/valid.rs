@@ -7,14 +7,11 @@ use std::ops::Deref;
 use serde::{Serialize, Serializer};
 
 use super::address_prefix::KnownNetworks;
-use super::cluster::{
-    API_VERSION, BalancerSpec, ClusterSpec, ControlPlaneSpec, KIND, Mode, NetworkSpec, RaftSpec,
-    VipSpec,
-};
+use super::cluster::ClusterSpec;
 use super::defaults::{self, SafeDefault};
 use super::position::Positions;
 use super::problem::{Code, Problem, SpecProblems};
-use super::{AddonsSpec, Endpoint, FileSpec, component_config, pasted, reading, validation};
+use super::{Endpoint, component_config, pasted, reading, validation};
 use crate::nodes::Secret;
 
 /// A spec that passes all checks that need only the file. Created by [`ClusterSpec::parse`], or by [`ClusterSpec::parse_stored`] from
@@ -288,158 +285,6 @@ impl Eq for ValidSpec {}
 
 impl Serialize for ValidSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let ClusterSpec {
-            name,
-            vip,
-            balancer,
-            raft,
-            control_plane,
-            network,
-            backup,
-            repair,
-            failover,
-            endpoint,
-            addons,
-            nodes,
-            files,
-            authentication,
-            serving_certificates,
-            security,
-            metrics,
-            alerts,
-        } = &self.spec;
-        Document {
-            api_version: API_VERSION,
-            kind: KIND,
-            metadata: Metadata {
-                name,
-                labels: None,
-                annotations: None,
-            },
-            spec: Body {
-                vip,
-                balancer,
-                raft,
-                control_plane,
-                network: (control_plane.mode == Mode::Managed).then_some(network),
-                backup: backup.as_ref(),
-                repair,
-                failover,
-                endpoint: endpoint.as_ref(),
-                addons: (!addons.is_unset()).then_some(addons),
-                nodes: nodes.as_ref(),
-                files: (!files.is_empty()).then_some(files),
-                authentication: (!authentication.oidc.is_empty()).then_some(authentication),
-                serving_certificates: serving_certificates.as_ref(),
-                security,
-                metrics,
-                alerts,
-            },
-        }
-        .serialize(serializer)
+        reading::Document::of(&self.spec).serialize(serializer)
     }
-}
-
-/// The file that `khactl init`, `khactl preflight` and `khactl config apply` read.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(title = "khactl cluster spec"))]
-pub(super) struct Document<'a> {
-    /// The version of this format.
-    #[cfg_attr(feature = "schema", schemars(extend("const" = API_VERSION)))]
-    api_version: &'static str,
-    /// The kind of document.
-    #[cfg_attr(feature = "schema", schemars(extend("const" = KIND)))]
-    kind: &'static str,
-    /// The identity of the cluster.
-    metadata: Metadata<'a>,
-    /// The desired configuration of the cluster.
-    spec: Body<'a>,
-}
-
-#[derive(Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-struct Metadata<'a> {
-    /// The cluster name. A DNS label: 1 to 63 lowercase letters, digits and dashes.
-    #[cfg_attr(feature = "schema", schemars(example = &"prod"))]
-    name: &'a str,
-    /// Labels for other tools. khactl does not store them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(
-        feature = "schema",
-        schemars(default, with = "BTreeMap<String, String>")
-    )]
-    labels: Option<BTreeMap<String, String>>,
-    /// Annotations for other tools. khactl does not store them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(
-        feature = "schema",
-        schemars(default, with = "BTreeMap<String, String>")
-    )]
-    annotations: Option<BTreeMap<String, String>>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(extend("required" = ["controlPlane"], "anyOf" = [{"required": ["vip"]}, {"required": ["endpoint"]}])))]
-struct Body<'a> {
-    /// The virtual IP address (VIP). Required unless `endpoint` is set.
-    vip: &'a VipSpec,
-    /// The load balancer in front of the API servers. It runs on every host.
-    balancer: &'a BalancerSpec,
-    /// Raft consensus between the agents.
-    raft: &'a RaftSpec,
-    /// The control plane components that run on the hosts.
-    control_plane: &'a ControlPlaneSpec,
-    /// The cluster networks. Only in `managed` mode.
-    // `None` in external mode, which rejects it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    network: Option<&'a NetworkSpec>,
-    /// Scheduled and continuous backups. Only in `managed` mode. Requires feature level 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    backup: Option<&'a super::BackupSpec>,
-    /// Automatic repair of damaged hosts, and maintenance of etcd. Requires feature level 1.
-    #[serde(skip_serializing_if = "super::RepairSpec::is_default")]
-    #[cfg_attr(feature = "schema", schemars(with = "Option<super::RepairSpec>"))]
-    repair: &'a super::RepairSpec,
-    /// The response to hosts that work only in part.
-    #[serde(skip_serializing_if = "super::monitoring::is_default")]
-    #[cfg_attr(feature = "schema", schemars(with = "Option<super::FailoverSpec>"))]
-    failover: &'a super::FailoverSpec,
-    /// The DNS name or address of the API for certificates, kubeconfigs and joins, as `HOST` or `HOST:PORT`. The default port is
-    /// `balancer.port` with a VIP, and `apiServer.port` without one. Only in `managed` mode.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schemars(with = "Option<String>", example = &"api.example.org:6443"))]
-    endpoint: Option<&'a Endpoint>,
-    /// The add-ons, such as CoreDNS and kube-proxy, and the kubelet configuration. Only in `managed` mode.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    addons: Option<&'a AddonsSpec>,
-    /// The nodes that khactl runs, and their pod network. Only in `managed` mode. Requires feature level 2.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    nodes: Option<&'a super::NodesSpec>,
-    /// Files by name, which khad writes to `/var/lib/khactl/pki/COMPONENT/files/NAME` on every host. Only in `managed` mode.
-    /// Requires feature level 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    files: Option<&'a BTreeMap<String, FileSpec>>,
-    /// How people log in to the Kubernetes API. Only in `managed` mode. Requires feature level 2.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    authentication: Option<&'a super::AuthenticationSpec>,
-    /// The names and addresses for which kubelets' serving certificates are approved. With a company CA, none is approved without
-    /// this section. Only in `managed` mode. Requires feature level 2.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    serving_certificates: Option<&'a super::ServingCertificatesSpec>,
-    /// Encryption at rest, auditing and other hardening. Only in `managed` mode. Requires feature level 1.
-    #[serde(skip_serializing_if = "super::SecuritySpec::is_default")]
-    #[cfg_attr(feature = "schema", schemars(with = "Option<super::SecuritySpec>"))]
-    security: &'a super::SecuritySpec,
-    /// The metrics endpoint. Requires feature level 1.
-    #[serde(skip_serializing_if = "super::monitoring::is_default")]
-    #[cfg_attr(feature = "schema", schemars(with = "Option<super::MetricsSpec>"))]
-    metrics: &'a super::MetricsSpec,
-    /// Alerts for sites without Prometheus. Requires feature level 1.
-    #[serde(skip_serializing_if = "super::monitoring::is_default")]
-    #[cfg_attr(feature = "schema", schemars(with = "Option<super::AlertsSpec>"))]
-    alerts: &'a super::AlertsSpec,
 }

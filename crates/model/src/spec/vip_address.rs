@@ -56,8 +56,13 @@ impl KnownNetworks {
 }
 
 /// Reads `spec.vip.addresses`.
-pub(super) fn read(r: &mut Reader, vip: &Fields<'_>, mode: VipMode) -> Vec<AddressPrefix> {
+pub(super) fn read(r: &mut Reader, vip: &Fields<'_>, name: &str) -> Vec<AddressPrefix> {
+    let mode = if vip.is("mode", "routed") {
+        VipMode::Routed
+    } else {
+        VipMode::Layer2
+    };
     let networks = r.networks.clone();
-    r.list(vip, "addresses", |scalar| networks.vip(scalar, mode))
+    r.list(vip, name, |scalar| networks.vip(scalar, mode))
         .unwrap_or_default()
 }

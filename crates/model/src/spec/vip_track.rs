@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::VipSpec;
-use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::fields::{Reader, Refusal, Scalar};
 use super::problem::Code;
 
 /// Every host probes every tracked address.
@@ -13,12 +13,8 @@ const PATH: &str = "spec.vip.track";
 const USE_A_NEIGHBOR: &str =
     "Write the address of a router or another device on the hosts' link, for example 10.77.0.1.";
 
-pub(super) fn read(r: &mut Reader, vip: &Fields<'_>) -> Vec<IpAddr> {
-    r.list(vip, "track", neighbor).unwrap_or_default()
-}
-
 /// Link-local addresses are allowed, because many routers have no other address on the link.
-fn neighbor(scalar: Scalar<'_>) -> Result<IpAddr, Refusal> {
+pub(super) fn neighbor(scalar: Scalar<'_>) -> Result<IpAddr, Refusal> {
     let Ok(address) = scalar.text.parse::<IpAddr>() else {
         return Err(Refusal::malformed(
             "is not an IP address",

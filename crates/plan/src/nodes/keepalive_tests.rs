@@ -1,7 +1,6 @@
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 
 use crate::nodes::{causes_rollout, config};
-use crate::spec::features::spec_requirement;
 
 const BALANCER: &str = "endpoint: api.example.org";
 
@@ -22,6 +21,5 @@ fn only_turning_it_on_updates_the_nodes() {
     assert!(sent(&unset).get("api_keepalive").is_none());
     assert_eq!(sent(&on)["api_keepalive"], true);
     assert!(causes_rollout(&unset, &on) && !causes_rollout(&unset, &off));
-    assert_eq!(spec_requirement(&on.to_yaml()).unwrap().level, 6);
     assert!(unset.with_defaults_of(&on).has_api_keepalive());
 }

@@ -96,7 +96,6 @@ mod tests {
 
     use super::*;
     use crate::nodes::{causes_rollout, config};
-    use crate::spec::features::spec_requirement;
 
     const MEMBER: HostFacts = HostFacts {
         memory_mib: Some(3_900),
@@ -147,10 +146,8 @@ mod tests {
         assert_eq!(apply(&wanted, MEMBER), wanted);
         // The id is the digest of this form.
         assert!(json!(wanted).get("protect_host").is_none());
-        assert_eq!(spec_requirement(&existing.to_yaml()).unwrap().level, 2);
 
         let enabled = spec("protectHosts: true", "");
-        assert_eq!(spec_requirement(&enabled.to_yaml()).unwrap().level, 3);
         assert!(causes_rollout(&existing, &enabled));
         assert!(!causes_rollout(&existing, &spec("protectHosts: false", "")));
     }

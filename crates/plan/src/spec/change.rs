@@ -12,7 +12,7 @@ use rules::{INCOMPATIBLE_DURATIONS, NO_HOST, WEIGHTS, incompatible_durations, re
 pub use arguments::{
     encryption_differs, restarted_components, storage_flag_changed, with_arguments_of,
 };
-pub use rules::ChangeRefusal;
+pub use khactl_model::spec::ChangeRefusal;
 
 /// One field that differs.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,6 @@
 //! The cluster's level is replicated state, and only goes up. The leader raises it to
 //! [`BASE_LEVEL`] by itself, and an operator raises it further.
 
-mod released_fields;
 mod requirement;
 
 use khactl_errors::codes;

@@ -81,6 +81,6 @@ fn the_built_in_backup_begins_at_level_7_unless_the_spec_declines_it() {
         tree["spec"]["backup"] = section;
         let spec = ClusterSpec::parse(&tree.to_string()).unwrap();
         assert_eq!(built_in(&new, &spec), expected);
-        assert_eq!(spec_requirement(&spec.to_yaml()).unwrap().level, 7);
+        assert_eq!(spec_requirement(&spec.to_yaml()).level, 7);
     }
 }

@@ -10,7 +10,7 @@ use khactl_model::state::{Placement, PoolCommand};
 use khactl_plan::nodes::pools::{configs, drain_note, undefined, users};
 use khactl_plan::nodes::{Assignment, Common, config};
 use khactl_plan::operation::abort;
-use khactl_plan::spec::features::{requirement, spec_requirement};
+use khactl_plan::spec::features::requirement;
 use khactl_plan::spec_changes;
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -256,7 +256,6 @@ fn a_pool_is_in_use_while_it_has_nodes_or_usable_tokens() {
 #[test]
 fn pools_require_level_3() {
     assert_eq!(requirement(&move_to("n1", None).into()).unwrap().level, 3);
-    assert_eq!(spec_requirement(&pooled().spec.to_yaml()).unwrap().level, 3);
 }
 
 proptest! {

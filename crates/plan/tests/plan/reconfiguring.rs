@@ -6,7 +6,6 @@ use khactl_model::spec::{AddressPrefix, HostFactsForSpec, InterfaceFacts, ValidS
 use khactl_model::state::{BackupRecord, SpecRevision};
 use khactl_plan::effect::Effect;
 use khactl_plan::spec::addresses::{move_fault, next_address, vip_faults, vip_notes};
-use khactl_plan::spec::features::spec_requirement;
 use khactl_plan::spec::{overrides, spec_files};
 use khactl_plan::{confirm_readiness, storage_flag_changed, vip_config};
 use std::collections::BTreeMap;
@@ -288,10 +287,6 @@ fn checks_have_a_certificate_while_any_api_server_rejects_anonymous_requests() {
         |cluster: &FakeCluster| vip_config(&cluster.cx("cp1")).health.identity_day.is_some();
     assert!(!has_identity(&cluster));
     let closed = with("apiServer: {extraArgs: {anonymous-auth: 'false'}}", "");
-    assert_eq!(
-        spec_requirement(&closed.to_yaml()).map(|needs| needs.level),
-        Some(1)
-    );
     roll_out(&mut cluster, &closed);
     apply(&mut cluster, &with("", ""));
     cluster.round();

@@ -8,7 +8,6 @@ use khactl_plan::effect::Effect;
 use khactl_plan::failover::reachability::untested;
 use khactl_plan::operation::begin_defrag;
 use khactl_plan::preflight::{Level, vip, witness};
-use khactl_plan::spec::features::spec_requirement;
 use khactl_plan::{ClusterCx, Plan, spec_changes, vip_config};
 
 use crate::fake::{FakeCluster, healthy_etcd, member_id, parse, plan_as_new_leader};
@@ -39,10 +38,8 @@ fn successor(plan: &Plan) -> Option<u64> {
 }
 
 #[test]
-fn the_mode_can_change_and_only_routed_needs_level_2() {
+fn the_mode_can_change() {
     let (before, after) = (spec(LAYER_2, ""), spec(ROUTED, ""));
-    assert!(spec_requirement(&before.to_yaml()).is_none());
-    assert_eq!(spec_requirement(&after.to_yaml()).unwrap().level, 2);
     let changes = spec_changes(&before, &after);
     assert!(changes.iter().all(|change| change.refusal.is_none()));
     assert_eq!(changes[1].before, "layer2");

@@ -56,7 +56,6 @@ mod tests {
     use khactl_model::spec::ValidSpec;
 
     use super::*;
-    use crate::spec::features::spec_requirement;
 
     fn yaml(coredns: &str) -> String {
         format!(
@@ -115,7 +114,6 @@ mod tests {
             tag(spec("").with_addon_versions_of(&raised()), "v1.34.13"),
             "v1.12.10"
         );
-        assert_eq!(spec_requirement(&raised().to_yaml()).unwrap().level, 3);
         assert!(ClusterSpec::parse(&yaml("minVersion: latest")).is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! The part of a spec that is rolled out host by host: which components it restarts, and whether it may alter stored data.
 
 use khactl_model::component::ComponentName;
-use khactl_model::spec::{ClusterSpec, ComponentSpec, Mode, ValidSpec};
+use khactl_model::spec::{Change, ClusterSpec, Mode, ValidSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::spec::pod_security::enforces;
@@ -22,78 +22,33 @@ const STORAGE_FLAGS: [&str; 9] = [
     "storage-media-type",
 ];
 
-/// Whether a field's values in two specs make this component restart.
-type Restarts = fn(&ValidSpec, &ValidSpec, ComponentName) -> bool;
-
-/// The fields that are rolled out one host at a time. A field in this table can be changed, restarts components and is rolled back.
-#[rustfmt::skip]
-const ROLLED_OUT: [(&str, Restarts); 21] = [
-    ("spec.authentication", files),
-    ("spec.files", files),
-    ("spec.security.podSecurity", admission),
-    ("spec.security.audit", security),
-    ("spec.security.profiling", security),
-    ("spec.security.controllerCertificates", security),
-    ("spec.security.nodeRestriction", arguments),
-    ("spec.security.verifyKubelets", verification),
-    ("spec.controlPlane.recommendedFlags", arguments),
-    ("spec.controlPlane.apiServer.extraArgs", arguments),
-    ("spec.controlPlane.apiServer.extraEnv", environment),
-    ("spec.controlPlane.controllerManager.extraArgs", arguments),
-    ("spec.controlPlane.controllerManager.extraEnv", environment),
-    ("spec.controlPlane.controllerManager.leaderElection", election),
-    ("spec.controlPlane.scheduler.extraArgs", arguments),
-    ("spec.controlPlane.scheduler.extraEnv", environment),
-    ("spec.controlPlane.scheduler.leaderElection", election),
-    ("spec.controlPlane.etcd.extraArgs", arguments),
-    ("spec.controlPlane.etcd.extraEnv", environment),
-    ("spec.controlPlane.etcd.profile", etcd),
-    ("spec.controlPlane.etcd.compareEvery", etcd),
-];
-
+/// The fields that are rolled out one host at a time. They restart components and are rolled back.
 pub(super) fn rolled_out() -> impl Iterator<Item = &'static str> {
-    ROLLED_OUT.into_iter().map(|(path, _)| path)
-}
-
-fn files(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
-    fingerprint(one, name) != fingerprint(other, name)
-}
-
-fn admission(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
-    name == ComponentName::KubeApiserver && enforces(one) != enforces(other)
-}
-
-fn security(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
-    one.security.restarts(other.security, name)
-}
-
-fn arguments(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
-    implied_args::of(one, name) != implied_args::of(other, name)
-}
-
-fn verification(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
-    name == ComponentName::KubeApiserver && one.verifies_kubelets() != other.verifies_kubelets()
-}
-
-fn environment(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
-    one.control_plane.extra_env(name) != other.control_plane.extra_env(name)
-}
-
-fn election(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
-    one.control_plane.leader_election(name) != other.control_plane.leader_election(name)
-}
-
-fn etcd(one: &ValidSpec, other: &ValidSpec, name: ComponentName) -> bool {
-    let flags = |etcd: &ComponentSpec| (etcd.profile, etcd.comparison_interval_s().is_some());
-    name == ComponentName::Etcd
-        && flags(&one.control_plane.etcd) != flags(&other.control_plane.etcd)
+    let declared = Change::declared().iter();
+    declared.filter_map(|(path, change)| change.is_rolled_out().then_some(path.as_str()))
 }
 
 /// The components whose arguments differ between two specs.
 pub fn restarted_components(one: &ValidSpec, other: &ValidSpec) -> BTreeSet<ComponentName> {
-    let restarts =
-        |name: &ComponentName| ROLLED_OUT.iter().any(|(_, test)| test(one, other, *name));
-    ComponentName::ALL.into_iter().filter(restarts).collect()
+    let inputs = |spec: &ValidSpec, name| {
+        (
+            implied_args::of(spec, name),
+            spec.control_plane.extra_env(name).cloned(),
+            fingerprint(spec, name),
+            spec.control_plane.leader_election(name),
+            name == ComponentName::KubeApiserver && enforces(spec),
+        )
+    };
+    let mut restarted = BTreeSet::from(ComponentName::ALL);
+    restarted.retain(|name| inputs(one, *name) != inputs(other, *name));
+    for (_, change) in Change::declared() {
+        if let Change::Restarts(components, is_on) = change
+            && is_on(one) != is_on(other)
+        {
+            restarted.extend(*components);
+        }
+    }
+    restarted
 }
 
 /// Whether two specs differ in how the API server encrypts.
@@ -193,19 +148,13 @@ mod tests {
                     json!({"oidc": [{"issuer": "https://login.example.org", "audiences": ["kubernetes"]}]})
                 }
                 "files" => json!({"policy": {"content": "a"}}),
-                "audit"
-                | "podSecurity"
-                | "controllerCertificates"
-                | "nodeRestriction"
-                | "verifyKubelets"
-                | "recommendedFlags" => json!(true),
                 "profiling" => json!(false),
                 "extraArgs" => json!({"log-flush-frequency": "3s"}),
                 "extraEnv" => json!({"GOGC": "50"}),
                 "leaderElection" => json!({"retryPeriod": "700ms"}),
                 "profile" => json!("fast"),
                 "compareEvery" => json!("2h"),
-                other => panic!("{other} needs a sample value"),
+                _ => json!(true),
             };
             if path == "spec.files" {
                 tree["spec"]["controlPlane"]["apiServer"]["extraArgs"] =
