@@ -98,9 +98,6 @@ async fn create(agent: &Agent, args: &InitArgs, output: Output) -> Result<(), Fa
             spec = new_spec::generate(&args.vip, &rerun, args.from.as_deref())?;
         }
         spec.add_shell_proxy(active.as_deref());
-        if let Some(active) = &active {
-            spec.keep_defaults_of(active);
-        }
         provide_bundle(agent, args, &spec, active.is_some(), output).await?;
         (spec.yaml, new_spec::FILE.to_owned())
     };

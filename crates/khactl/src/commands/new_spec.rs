@@ -34,38 +34,6 @@ pub(super) struct NewSpec {
     pub(super) node_bundle: Option<Bundle>,
 }
 
-impl NewSpec {
-    /// Drops the add-ons that the `active` spec was generated without, so that `init` resumes what an earlier release began.
-    pub(super) fn keep_defaults_of(&mut self, active: &str) {
-        let Ok(active) = ClusterSpec::parse_stored(active) else {
-            return;
-        };
-        if active
-            .addons
-            .coredns
-            .as_ref()
-            .is_none_or(|addon| addon.min_version.is_none())
-        {
-            self.yaml = self.yaml.replace(&current_coredns(), KUBEADM_COREDNS);
-        }
-        if active.nodes.is_none() {
-            return;
-        }
-        if active.addons.local_storage.is_none() {
-            self.yaml = self.yaml.replace(nodes::LOCAL_STORAGE, "");
-        }
-        let metrics_server = active.addons.metrics_server.as_ref();
-        if metrics_server.is_none_or(|addon| addon.min_version.is_none()) {
-            self.yaml = self
-                .yaml
-                .replace(&current_metrics_server(), PLAIN_METRICS_SERVER);
-        }
-        if metrics_server.is_none() {
-            self.yaml = self.yaml.replace(nodes::METRICS_SERVER, "");
-        }
-    }
-}
-
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Bundle {
     pub(super) path: PathBuf,
@@ -445,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rerun_keeps_the_defaults_of_an_earlier_release() {
+    fn a_rerun_keeps_the_active_version() {
         let store = tempfile::tempdir().unwrap();
         let args = NewSpecArgs {
             name: "prod".to_owned(),
@@ -464,9 +432,9 @@ mod tests {
         };
         let active = rendered("prod", store.path().join("v1.34.3").to_str().unwrap());
         let vips = [Vip::Prefixed("10.77.0.100/24".parse().unwrap())];
-        let mut rerun = generate(&vips, &of_rerun(&args, &active).unwrap(), None).unwrap();
+        let rerun = generate(&vips, &of_rerun(&args, &active).unwrap(), None).unwrap();
         assert!(rerun.yaml.contains(DEFAULT_COREDNS));
-        rerun.keep_defaults_of(&active);
+        let active = active.replace(KUBEADM_COREDNS, &current_coredns());
         let normal = |yaml: &str| ClusterSpec::parse(yaml).unwrap().to_yaml();
         assert_eq!(normal(&rerun.yaml), normal(&active));
         let later = of_rerun(&args, &active.replace("v1.34.3", "v1.34.13")).unwrap();

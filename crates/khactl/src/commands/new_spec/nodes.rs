@@ -7,13 +7,11 @@ use khactl_bundle::{Imported, Source, host_arch, node};
 use super::{Bundle, quoted};
 use crate::cli::NewSpecArgs;
 
-/// The lines under `addons` that 0.3.0 did not generate.
 pub(super) const METRICS_SERVER: &str = "    # For `kubectl top` and autoscaling.
     metricsServer: {}
 ";
 
-/// The lines under `addons` that 0.4.0 did not generate.
-pub(super) const LOCAL_STORAGE: &str =
+const LOCAL_STORAGE: &str =
     "    # Volumes on the nodes' disks. They do not fail over, and are not in khactl's backups.
     localStorage: {}
 ";
@@ -85,7 +83,7 @@ mod tests {
 
     use khactl_bundle::MANIFEST;
     use khactl_errors::codes;
-    use khactl_model::spec::{ClusterSpec, ControlPlaneNodes, PodNetwork, ValidSpec};
+    use khactl_model::spec::{ClusterSpec, ControlPlaneNodes, PodNetwork};
 
     use super::*;
     use crate::cli::Vip;
@@ -136,20 +134,8 @@ mod tests {
 
         assert!(spec.addons.metrics_server.is_some());
         assert!(spec.addons.has_local_storage());
-
-        let rerun = |active: &ValidSpec| {
-            let mut rerun = generated(None, None).unwrap();
-            rerun.keep_defaults_of(&active.to_yaml());
-            ClusterSpec::parse(&rerun.yaml).unwrap().to_yaml()
-        };
-        let released = generated(None, None).unwrap().yaml;
-        assert!(released.contains("{minVersion: v0.9.0}"));
-        let released = released
-            .replace("{minVersion: v0.9.0}", "{}")
-            .replace(LOCAL_STORAGE, "");
-        let released = ClusterSpec::parse(&released.replace(METRICS_SERVER, "")).unwrap();
-        assert_eq!(rerun(&spec), spec.to_yaml());
-        assert_eq!(rerun(&released), released.to_yaml());
+        let yaml = generated(None, None).unwrap().yaml;
+        assert!(yaml.contains("{minVersion: v0.9.0}"));
 
         let for_nodes = store("b", "");
         assert!(!generated(None, None).unwrap().bundle.present);
