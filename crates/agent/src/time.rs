@@ -55,21 +55,16 @@ fn next_tick(elapsed: Duration, period: Duration) -> Duration {
 
 /// Formats a wall-clock time for messages.
 pub(crate) fn wall_text(at_ms: i64) -> String {
-    time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000)
-        .map_or_else(|_| format!("{at_ms} ms"), |at| at.to_string())
+    jiff::Timestamp::from_millisecond(at_ms).map_or_else(
+        |_| format!("{at_ms} ms"),
+        |at| at.strftime("%Y-%m-%d %-H:%M:%S.%f +00:00:00").to_string(),
+    )
 }
 
 /// A wall-clock time as RFC 3339 in UTC, to the second.
 pub(crate) fn utc_text(at_ms: i64) -> String {
-    let at = time::OffsetDateTime::from_unix_timestamp(at_ms.div_euclid(1000))
-        .unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-    format!(
-        "{}T{:02}:{:02}:{:02}Z",
-        at.date(),
-        at.hour(),
-        at.minute(),
-        at.second()
-    )
+    let at = jiff::Timestamp::from_second(at_ms.div_euclid(1000));
+    at.unwrap_or_default().to_string()
 }
 
 /// The wall clock in seconds since the Unix epoch.

@@ -1,6 +1,8 @@
 //! Object names. A name states what its object covers, so a listing is the only index.
 
-use chrono::{DateTime, NaiveDateTime};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
 
 use crate::{Description, Entry};
@@ -79,10 +81,10 @@ impl FullName {
 
     /// The last component of the path.
     pub fn file_name(&self) -> String {
-        let time = DateTime::from_timestamp_millis(self.created_at_ms).unwrap_or_default();
+        let time = Timestamp::from_millisecond(self.created_at_ms).unwrap_or_default();
         format!(
             "{}-{:016x}-{}-{}.tar.zst.age",
-            time.format(TIME_FORMAT),
+            time.strftime(TIME_FORMAT),
             self.timeline,
             self.revision_from,
             self.revision
@@ -92,9 +94,9 @@ impl FullName {
     /// Accepts only what [`Self::file_name`] returns.
     pub fn parse(file_name: &str) -> Option<Self> {
         let mut parts = file_name.strip_suffix(".tar.zst.age")?.split('-');
-        let time = NaiveDateTime::parse_from_str(parts.next()?, TIME_FORMAT).ok()?;
+        let time = DateTime::strptime(TIME_FORMAT, parts.next()?).ok()?;
         let name = Self {
-            created_at_ms: time.and_utc().timestamp_millis(),
+            created_at_ms: Offset::UTC.to_timestamp(time).ok()?.as_millisecond(),
             timeline: u64::from_str_radix(parts.next()?, 16).ok()?,
             revision_from: number(parts.next()?)?,
             revision: number(parts.next()?)?,

@@ -12,7 +12,7 @@ use tar::{Archive, EntryType};
 use crate::access::Access;
 use crate::archive;
 use crate::digest;
-use crate::download::{BackoffPolicy, Downloads, Progress};
+use crate::download::{BackoffPolicy, Downloads, Progress, on_own_thread};
 use crate::elf;
 use crate::error::BundleError;
 use crate::manifest::{BINARY_BYTES_MAX, BinaryEntry, MANIFEST, Manifest};
@@ -62,7 +62,7 @@ pub struct Created {
 /// A binary is missing, altered or for another architecture; the source is unreachable; an I/O error.
 pub fn create(
     options: &BundleOptions,
-    on_progress: &mut dyn FnMut(Progress<'_>),
+    on_progress: &mut (dyn FnMut(Progress<'_>) + Send),
 ) -> Result<Created, BundleError> {
     let Release {
         kubernetes,
@@ -123,7 +123,7 @@ impl BundleOptions {
 pub(crate) fn gather(
     options: &BundleOptions,
     parts: &Path,
-    on_progress: &mut dyn FnMut(Progress<'_>),
+    on_progress: &mut (dyn FnMut(Progress<'_>) + Send),
 ) -> Result<(BTreeMap<String, PathBuf>, Manifest), BundleError> {
     let release = options.release()?;
     let local = match &options.source {
@@ -155,10 +155,12 @@ pub(crate) fn gather(
     };
     if local.is_none() {
         make_directory(parts)?;
-        let mut downloads = Downloads::new(&options.access, options.backoff, on_progress);
-        for artifact in &artifacts {
-            fetch(artifact, parts, &mut downloads)?;
-        }
+        on_own_thread(|| {
+            let mut downloads = Downloads::new(&options.access, options.backoff, on_progress);
+            artifacts
+                .iter()
+                .try_for_each(|artifact| fetch(artifact, parts, &mut downloads))
+        })?;
     }
     let (mut paths, mut programs) = (BTreeMap::new(), BTreeMap::new());
     for artifact in artifacts {

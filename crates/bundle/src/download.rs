@@ -6,15 +6,16 @@
 //!
 //! If the result fails its checksum, it is discarded and downloaded once more from the start.
 
+use std::error::Error;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use ureq::Agent;
-use ureq::http::{HeaderMap, StatusCode};
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use reqwest::blocking::Response;
+use reqwest::header::{HeaderMap, HeaderValue, IF_RANGE, LOCATION, RANGE};
+use reqwest::redirect::Policy;
+use reqwest::{StatusCode, Url};
 
 use crate::access::Access;
 use crate::digest;
@@ -74,7 +75,7 @@ pub enum Progress<'a> {
 }
 
 pub(crate) struct Downloads<'a> {
-    agent: Agent,
+    access: &'a Access,
     backoff: BackoffPolicy,
     on_progress: &'a mut dyn FnMut(Progress<'_>),
 }
@@ -87,57 +88,41 @@ enum Attempt {
 
 impl<'a> Downloads<'a> {
     pub(crate) fn new(
-        access: &Access,
+        access: &'a Access,
         backoff: BackoffPolicy,
         on_progress: &'a mut dyn FnMut(Progress<'_>),
     ) -> Self {
-        let roots: Vec<_> = access
-            .cas
-            .iter()
-            .map(|der| Certificate::from_der(der.as_ref()).to_owned())
-            .collect();
-        // The roots may be empty: plain HTTP needs none, and a TLS handshake then fails as untrusted.
-        let tls = TlsConfig::builder()
-            .root_certs(RootCerts::Specific(Arc::new(roots)))
-            .unversioned_rustls_crypto_provider(Arc::new(
-                rustls::crypto::aws_lc_rs::default_provider(),
-            ))
-            .build();
-        let agent = Agent::config_builder()
-            .tls_config(tls)
-            .proxy(access.proxy.clone())
-            .http_status_as_error(false)
-            .timeout_connect(Some(backoff.idle_timeout))
-            .timeout_recv_response(Some(backoff.idle_timeout))
-            .timeout_per_read(Some(backoff.idle_timeout))
-            .user_agent(concat!("khactl/", env!("CARGO_PKG_VERSION")))
-            .build()
-            .new_agent();
         Self {
-            agent,
+            access,
             backoff,
             on_progress,
         }
     }
 
+    fn get(&self, url: &str, headers: HeaderMap, redirects: Policy) -> reqwest::Result<Response> {
+        let client = self.access.client(self.backoff.idle_timeout, redirects)?;
+        client.get(url).headers(headers).send()
+    }
+
     /// Downloads a small text file, such as a checksum list.
-    pub(crate) fn text(&mut self, url: &str) -> Result<String, BundleError> {
+    pub(crate) fn text(&self, url: &str) -> Result<String, BundleError> {
         let mut idle = 0;
         loop {
-            let reason = match self.agent.get(url).call() {
-                Ok(mut response) => {
+            let reason = match self.get(url, HeaderMap::new(), Policy::default()) {
+                Ok(response) => {
                     let status = response.status();
                     refuse_status(url, status)?;
-                    let limited = response.body_mut().with_config().limit(LIST_BYTES_MAX);
-                    match limited.read_to_string() {
+                    let mut limited = response.take(LIST_BYTES_MAX);
+                    match io::read_to_string(&mut limited) {
+                        Ok(_) if limited.limit() == 0 => "the file is too long".to_owned(),
                         Ok(text) if status == StatusCode::OK => return Ok(text),
                         Ok(_) => format!("the server returned {status}"),
-                        Err(error) => error.to_string(),
+                        Err(error) => reason_of(&error),
                     }
                 }
                 Err(error) => {
                     refuse_untrusted(url, &error)?;
-                    error.to_string()
+                    reason_of(&error)
                 }
             };
             self.wait(url, &mut idle, reason)?;
@@ -228,18 +213,19 @@ impl<'a> Downloads<'a> {
         tag: &Path,
     ) -> Result<Attempt, BundleError> {
         let have = size_of(partial);
-        let mut request = self.agent.get(url);
+        let mut headers = HeaderMap::new();
         if have > 0 {
-            request = request.header("range", format!("bytes={have}-"));
-            if let Ok(known) = fs::read_to_string(tag) {
-                request = request.header("if-range", known);
-            }
+            let range = [(RANGE, format!("bytes={have}-"))].into_iter();
+            let all = range.chain(fs::read_to_string(tag).map(|known| (IF_RANGE, known)));
+            headers.extend(
+                all.filter_map(|(name, text)| Some((name, HeaderValue::try_from(text).ok()?))),
+            );
         }
-        let response = match request.call() {
+        let response = match self.get(url, headers, Policy::default()) {
             Ok(response) => response,
             Err(error) => {
                 refuse_untrusted(url, &error)?;
-                return Ok(Attempt::Broken(error.to_string()));
+                return Ok(Attempt::Broken(reason_of(&error)));
             }
         };
         let status = response.status();
@@ -261,7 +247,7 @@ impl<'a> Downloads<'a> {
         if !resumes {
             keep_tag(response.headers(), tag)?;
         }
-        let total = length(response.headers()).map(|length| begin + length);
+        let total = response.content_length().map(|length| begin + length);
         (self.on_progress)(Progress::Started {
             file: name,
             done: begin,
@@ -277,7 +263,7 @@ impl<'a> Downloads<'a> {
         file.seek(SeekFrom::Start(begin))
             .map_err(BundleError::file("write", partial))?;
         let limit = BINARY_BYTES_MAX.saturating_sub(begin);
-        let mut body = response.into_body().into_reader().take(limit);
+        let mut body = response.take(limit);
         let mut buffer = vec![0; 256 * 1024];
         let mut done = begin;
         loop {
@@ -290,7 +276,7 @@ impl<'a> Downloads<'a> {
                     (self.on_progress)(Progress::Advanced { done });
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Ok(Attempt::Broken(error.to_string())),
+                Err(error) => return Ok(Attempt::Broken(reason_of(&error))),
             }
         }
         if let Some(total) = total
@@ -324,20 +310,18 @@ impl<'a> Downloads<'a> {
 
     /// The host to which `url` redirects. A firewall must admit it too, and the client's errors do not name it.
     fn redirected_to(&self, url: &str) -> Option<String> {
-        let request = self.agent.get(url).config().max_redirects(0).build();
-        let response = request
-            .call()
-            .ok()
-            .filter(|it| it.status().is_redirection())?;
-        let target: ureq::http::Uri = response
-            .headers()
-            .get("location")?
-            .to_str()
-            .ok()?
-            .parse()
-            .ok()?;
-        Some(target.host()?.to_owned())
+        let response = self.get(url, HeaderMap::new(), Policy::none()).ok();
+        let response = response.filter(|it| it.status().is_redirection())?;
+        let target = Url::parse(response.headers().get(LOCATION)?.to_str().ok()?).ok()?;
+        Some(target.host_str()?.to_owned())
     }
+}
+
+/// Runs downloads on a thread of their own. Some callers are on the thread of an async runtime,
+/// where reqwest's blocking client must not be used.
+pub(crate) fn on_own_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let outcome = std::thread::scope(|scope| scope.spawn(work).join());
+    outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Fails on permanent errors: every 4xx status except 408 and 429.
@@ -353,19 +337,28 @@ fn refuse_status(url: &str, status: StatusCode) -> Result<(), BundleError> {
 }
 
 /// Fails on an untrusted certificate, which a retry cannot fix.
-fn refuse_untrusted(url: &str, error: &ureq::Error) -> Result<(), BundleError> {
-    let tls = match error {
-        ureq::Error::Rustls(error) => Some(error),
-        // Handshake errors are wrapped in I/O errors.
-        ureq::Error::Io(error) => error.get_ref().and_then(|cause| cause.downcast_ref()),
-        _ => None,
-    };
-    match tls {
+fn refuse_untrusted(url: &str, error: &reqwest::Error) -> Result<(), BundleError> {
+    match innermost(error).downcast_ref() {
         Some(rustls::Error::InvalidCertificate(why)) => Err(BundleError::Untrusted {
             url: url.to_owned(),
             reason: why.to_string(),
         }),
         _ => Ok(()),
+    }
+}
+
+fn reason_of(error: &(dyn Error + 'static)) -> String {
+    let text = innermost(error).to_string();
+    text.replace("tunnel error: unsuccessful", "the proxy refused CONNECT")
+}
+
+/// The outer errors only name libraries.
+fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    // The `source` of an I/O error skips the error that it wraps.
+    let wrapped = error.downcast_ref().and_then(io::Error::get_ref);
+    match wrapped {
+        Some(wrapped) => innermost(wrapped),
+        None => error.source().map_or(error, innermost),
     }
 }
 
@@ -378,10 +371,6 @@ fn range_begin(headers: &HeaderMap) -> Option<u64> {
         .next()?
         .parse()
         .ok()
-}
-
-fn length(headers: &HeaderMap) -> Option<u64> {
-    headers.get("content-length")?.to_str().ok()?.parse().ok()
 }
 
 /// Stores a strong ETag, which lets the server detect that the file changed before a resume.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::download::Downloads;
+use crate::download::{Downloads, on_own_thread};
 use crate::{Access, BackoffPolicy, BundleError, MANIFEST, Manifest, Progress, Source};
 
 impl Source {
@@ -28,7 +28,7 @@ impl Source {
         } else {
             let url = format!("{}/release/stable-1.{minor}.txt", self.kubernetes_site());
             let mut quiet = |_: Progress<'_>| {};
-            let answer = Downloads::new(access, backoff, &mut quiet).text(&url);
+            let answer = on_own_thread(|| Downloads::new(access, backoff, &mut quiet).text(&url));
             let text = answer.map_err(|error| match error {
                 BundleError::Download { reason, .. } => unknown(format!("{url}: {reason}")),
                 BundleError::NotFound { status, .. } => unknown(format!("{url} returned {status}")),

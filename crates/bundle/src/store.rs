@@ -216,7 +216,7 @@ impl Store {
 /// Those of [`crate::create()`]; the directory is not empty. No bundle is installed then.
 pub fn install(
     options: &BundleOptions,
-    on_progress: &mut dyn FnMut(Progress<'_>),
+    on_progress: &mut (dyn FnMut(Progress<'_>) + Send),
 ) -> Result<(), BundleError> {
     let target = &options.out;
     let store = Store::new(target.parent().unwrap_or(target));

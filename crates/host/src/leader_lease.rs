@@ -4,21 +4,16 @@
 
 mod wire;
 
-use khactl_model::automation::{Permit, kind};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Method, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::Request;
-use hyper::body::Bytes;
-use hyper::client::conn::http1::SendRequest;
+use bytes::Bytes;
+use http::{Method, Request, StatusCode};
+use khactl_model::automation::{Permit, kind};
 use khactl_model::component::ComponentName;
 use khactl_model::leader_lease::{LeaderLease, NAMESPACE};
-use khactl_tls::http::{ConnectError, Connection, Tls};
-use rustls::ClientConfig;
-use tokio::task::JoinSet;
+use khactl_tls::api::{Client, Error};
+use khactl_tls::http::{ConnectError, Tls};
 
 use crate::error::HostError;
 use crate::tls::{Alpn, TlsMaterial};
@@ -48,16 +43,8 @@ pub enum Cleared {
 pub struct LeaseClient {
     component: ComponentName,
     address: SocketAddr,
-    tls: Arc<ClientConfig>,
+    client: Client,
     timeout: Duration,
-    connection: Option<OpenConnection>,
-}
-
-/// A connection and its driver task, which is aborted on drop.
-#[derive(Debug)]
-struct OpenConnection {
-    sender: SendRequest<Full<Bytes>>,
-    _driver: JoinSet<()>,
 }
 
 impl LeaseClient {
@@ -68,12 +55,12 @@ impl LeaseClient {
         material: &TlsMaterial,
         timeout: Duration,
     ) -> Result<Self, HostError> {
+        let config = material.client_config("a component's Lease", Alpn::HTTP_1)?;
         Ok(Self {
             component,
             address,
-            tls: material.client_config("a component's Lease", Alpn::HTTP_1)?,
+            client: Client::new(address.to_string(), Some(Tls::for_address(config, address))),
             timeout,
-            connection: None,
         })
     }
 
@@ -135,58 +122,12 @@ impl LeaseClient {
     }
 
     async fn call(
-        &mut self,
+        &self,
         action: &'static str,
         method: Method,
         query: &'static str,
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), HostError> {
-        // On timeout, the in-flight request is dropped together with its connection.
-        let mut connection = self.connection.take();
-        let exchange = async {
-            let mut usable = match connection.take().filter(|known| known.sender.is_ready()) {
-                Some(known) => known,
-                None => self.connect().await?,
-            };
-            let answer = self.send(&mut usable.sender, method, query, body).await?;
-            Ok::<_, String>((answer, usable))
-        };
-        match tokio::time::timeout(self.timeout, exchange).await {
-            Ok(Ok((answer, usable))) => {
-                self.connection = Some(usable);
-                Ok(answer)
-            }
-            Ok(Err(reason)) => Err(self.failed(action, reason)),
-            Err(_) => {
-                let reason = format!("no answer within {} ms", self.timeout.as_millis());
-                Err(self.failed(action, reason))
-            }
-        }
-    }
-
-    async fn connect(&self) -> Result<OpenConnection, String> {
-        let tls = Tls::for_address(Arc::clone(&self.tls), self.address);
-        let (sender, driver) = Connection::open(self.address, Some(tls))
-            .await
-            .map_err(|error| match error {
-                ConnectError::Tcp(error) => format!("connecting to {}: {error}", self.address),
-                ConnectError::Tls(error) => format!("TLS: {error}"),
-                ConnectError::Http(error) => error.to_string(),
-            })?
-            .spawn();
-        Ok(OpenConnection {
-            sender,
-            _driver: driver,
-        })
-    }
-
-    async fn send(
-        &self,
-        sender: &mut SendRequest<Full<Bytes>>,
-        method: Method,
-        query: &str,
-        body: Bytes,
-    ) -> Result<(StatusCode, Bytes), String> {
         let path = format!(
             "/apis/coordination.k8s.io/v1/namespaces/{NAMESPACE}/leases/{}{query}",
             self.component
@@ -194,22 +135,25 @@ impl LeaseClient {
         let request = Request::builder()
             .method(method)
             .uri(path)
-            .header("host", self.address.to_string())
             .header("user-agent", "khactl")
             .header("accept", PROTOBUF)
             .header("content-type", PROTOBUF)
-            .body(Full::new(body))
-            .map_err(|error| error.to_string())?;
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(|error| error.to_string())?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), BODY_BYTES_MAX)
-            .collect()
-            .await
-            .map_err(|error| error.to_string())?;
-        Ok((status, body.to_bytes()))
+            .body(body)
+            .map_err(|error| self.failed(action, error.to_string()))?;
+        let exchange = async {
+            let answer = self.client.send(request).await?;
+            Ok((answer.status(), answer.bytes(BODY_BYTES_MAX).await?.into()))
+        };
+        let reason = match tokio::time::timeout(self.timeout, exchange).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Err(Error::Connect(ConnectError::Tcp(error)))) => {
+                format!("connecting to {}: {error}", self.address)
+            }
+            Ok(Err(Error::Connect(ConnectError::Tls(error)))) => format!("TLS: {error}"),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no answer within {} ms", self.timeout.as_millis()),
+        };
+        Err(self.failed(action, reason))
     }
 
     fn failed(&self, action: &'static str, reason: String) -> HostError {

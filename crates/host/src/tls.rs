@@ -5,9 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::ClientConfig;
 
 use crate::error::HostError;
 
@@ -50,32 +48,10 @@ impl TlsMaterial {
         purpose: &'static str,
         alpn: Alpn,
     ) -> Result<Arc<ClientConfig>, HostError> {
-        let fail = |reason: String| HostError::Tls { purpose, reason };
-        let mut roots = RootCertStore::empty();
-        for certificate in
-            certificates(&self.ca_pem).map_err(|e| fail(format!("CA certificate: {e}")))?
-        {
-            roots
-                .add(certificate)
-                .map_err(|e| fail(format!("CA certificate: {e}")))?;
-        }
-        if roots.is_empty() {
-            return Err(fail("it contains no CA certificate".to_owned()));
-        }
-        let builder = builder()
-            .map_err(|e| fail(e.to_string()))?
-            .with_root_certificates(roots);
-        let mut config = match &self.identity {
-            None => builder.with_no_client_auth(),
-            Some((chain, key)) => {
-                let chain = certificates(chain).map_err(|e| fail(format!("certificate: {e}")))?;
-                let key =
-                    PrivateKeyDer::from_pem_slice(key).map_err(|e| fail(format!("key: {e}")))?;
-                builder
-                    .with_client_auth_cert(chain, key)
-                    .map_err(|e| fail(e.to_string()))?
-            }
-        };
+        let identity = self.identity.as_ref();
+        let identity = identity.map(|(chain, key)| (chain.as_slice(), key.as_slice()));
+        let mut config = khactl_tls::verified(&self.ca_pem, identity)
+            .map_err(|reason| HostError::Tls { purpose, reason })?;
         config.alpn_protocols = alpn.protocols();
         Ok(Arc::new(config))
     }
@@ -90,16 +66,6 @@ pub(crate) fn unverified() -> Result<Arc<ClientConfig>, HostError> {
     })?;
     config.alpn_protocols = Alpn::HTTP_1.protocols();
     Ok(Arc::new(config))
-}
-
-fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, rustls::Error> {
-    // An explicit provider, because a library must not depend on the process-wide default.
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()
-}
-
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, rustls_pki_types::pem::Error> {
-    CertificateDer::pem_slice_iter(pem).collect()
 }
 
 #[cfg(test)]

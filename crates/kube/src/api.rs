@@ -5,14 +5,15 @@ use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::AsyncBufRead;
 use http::Method;
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT, WARNING};
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use khactl_tls::api::{Answer, Client};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::decode::{self, parse};
+use crate::kubeconfig;
 use crate::node::node_path;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -82,29 +83,44 @@ impl ApiError {
         }
     }
 
-    pub(crate) fn of_client(error: kube::Error) -> Self {
-        let kube::Error::Api(status) = error else {
-            return Self::Unreachable(root_cause(&error));
+    /// Reads an answer that reports an error. Its body is a `Status`, or plain text.
+    pub(crate) async fn rejection(answer: Answer<'_>) -> Self {
+        let code = answer.status().as_u16();
+        let body = match read_text(answer).await {
+            Ok(body) => body,
+            Err(error) => return error,
         };
-        let causes = status.details.into_iter().flat_map(|it| it.causes);
+        let status: Value = serde_json::from_str(&body).unwrap_or_default();
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let causes = status["details"]["causes"].as_array().into_iter().flatten();
         Self::Rejected {
-            code: status.code,
-            message: status.message,
+            code,
+            message: if status.is_object() {
+                text(&status["message"])
+            } else {
+                body.trim().to_owned()
+            },
             causes: causes
                 .map(|cause| Cause {
-                    reason: cause.reason,
-                    field: cause.field,
-                    message: cause.message,
+                    reason: text(&cause["reason"]),
+                    field: text(&cause["field"]),
+                    message: text(&cause["message"]),
                 })
                 .collect(),
         }
     }
 }
 
+impl From<khactl_tls::api::Error> for ApiError {
+    fn from(error: khactl_tls::api::Error) -> Self {
+        Self::Unreachable(root_cause(&error))
+    }
+}
+
 /// A connection to a cluster. Clones share it.
 #[derive(Clone)]
 pub struct Api {
-    pub(crate) client: kube::Client,
+    pub(crate) client: Arc<Client>,
     /// See [`Self::take_unreadable`].
     unreadable: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
 }
@@ -116,39 +132,25 @@ impl fmt::Debug for Api {
 }
 
 impl Api {
-    pub(crate) fn new(client: kube::Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self {
-            client,
+            client: Arc::new(client),
             unreadable: Arc::default(),
         }
     }
 
-    /// A client for the current context of a kubeconfig. It ignores proxies, also those of the environment.
-    pub async fn from_kubeconfig(yaml: &str) -> Result<Self, ApiError> {
-        Self::with_connect_timeout(yaml, None).await
+    /// A client for a kubeconfig that khactl has rendered. It uses no proxy.
+    pub fn from_kubeconfig(yaml: &str) -> Result<Self, ApiError> {
+        Self::with_connect_timeout(yaml, None)
     }
 
     /// Like `from_kubeconfig`. The timeout includes the TLS handshake; `None` is the default.
-    pub async fn with_connect_timeout(
-        yaml: &str,
-        timeout: Option<Duration>,
-    ) -> Result<Self, ApiError> {
-        // The parser's error would quote the text, which holds a key.
-        let mut file = Kubeconfig::from_yaml(yaml)
-            .map_err(|_| ApiError::Invalid("the kubeconfig cannot be parsed".to_owned()))?;
-        // A placeholder, dropped below, keeps the loader from parsing HTTPS_PROXY.
-        for cluster in file.clusters.iter_mut().filter_map(|c| c.cluster.as_mut()) {
-            cluster.proxy_url = Some("http://unused.invalid".to_owned());
-        }
-        let invalid = |error: &dyn std::error::Error| ApiError::Invalid(root_cause(error));
-        let mut config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
-            .await
-            .map_err(|error| invalid(&error))?;
-        config.proxy_url = None;
-        config.default_retry = false;
-        config.connect_timeout = Some(timeout.unwrap_or(CONNECT_TIMEOUT));
-        let client = kube::Client::try_from(config).map_err(|error| invalid(&error))?;
-        Ok(Self::new(client))
+    pub fn with_connect_timeout(yaml: &str, timeout: Option<Duration>) -> Result<Self, ApiError> {
+        let access = kubeconfig::parse(yaml).map_err(|cause| {
+            ApiError::Invalid(format!("the kubeconfig cannot be used: {cause}"))
+        })?;
+        let timeout = timeout.unwrap_or(CONNECT_TIMEOUT);
+        Ok(Self::new(access.client().connecting_within(timeout)))
     }
 
     /// Reads a path such as `/api/v1/namespaces`.
@@ -295,20 +297,15 @@ impl Api {
     ) -> Result<(Vec<String>, Result<(), ApiError>), ApiError> {
         let request = request(Method::POST, path, [JSON; 2], object.into_bytes())?;
         within(WRITE_TIMEOUT, async {
-            let answer = self.client.send(request.map(Into::into)).await;
-            let (head, body) = answer.map_err(ApiError::of_client)?.into_parts();
-            let body = body.collect_bytes().await.map_err(ApiError::of_client)?;
-            let outcome = head.status.is_success().then_some(()).ok_or_else(|| {
-                let status: Value = serde_json::from_slice(&body).unwrap_or_default();
-                ApiError::Rejected {
-                    code: head.status.as_u16(),
-                    message: status["message"].as_str().unwrap_or_default().to_owned(),
-                    causes: Vec::new(),
-                }
-            });
-            let warnings = head.headers.get_all(WARNING).into_iter();
-            let warnings = warnings.map(|it| String::from_utf8_lossy(it.as_bytes()).into_owned());
-            Ok((warnings.collect(), outcome))
+            let answer = self.client.send(request).await?;
+            let warnings = (answer.headers().get_all(WARNING).iter())
+                .map(|it| String::from_utf8_lossy(it.as_bytes()).into_owned())
+                .collect();
+            if !answer.status().is_success() {
+                return Ok((warnings, Err(ApiError::rejection(answer).await)));
+            }
+            read_text(answer).await?;
+            Ok((warnings, Ok(())))
         })
         .await
     }
@@ -405,10 +402,23 @@ impl Api {
     ) -> Result<String, ApiError> {
         let request = request(method, path, headers, body)?;
         within(timeout, async {
-            let stream = self.client.request_stream(request).await;
-            read_text(stream.map_err(ApiError::of_client)?).await
+            read_text(self.begin(request).await?).await
         })
         .await
+    }
+
+    /// Begins a watch. The caller limits the time, and reads the events.
+    pub(crate) async fn watch(&self, path: &str) -> Result<Answer<'_>, ApiError> {
+        self.begin(request(Method::GET, path, [JSON; 2], Vec::new())?)
+            .await
+    }
+
+    async fn begin(&self, request: http::Request<Vec<u8>>) -> Result<Answer<'_>, ApiError> {
+        let answer = self.client.send(request).await?;
+        if answer.status().as_u16() >= 400 {
+            return Err(ApiError::rejection(answer).await);
+        }
+        Ok(answer)
     }
 }
 
@@ -442,12 +452,8 @@ async fn within<T>(
 }
 
 /// Replaces invalid UTF-8, which the API server passes on in an object's `managedFields`.
-async fn read_text(stream: impl AsyncBufRead) -> Result<String, ApiError> {
-    let mut body = Vec::new();
-    // `read_to_end` takes quadratic time, because it clears its whole spare capacity whenever it has waited for a chunk.
-    futures::io::copy_buf(stream, &mut body)
-        .await
-        .map_err(|error| ApiError::Unreachable(root_cause(&error)))?;
+async fn read_text(answer: Answer<'_>) -> Result<String, ApiError> {
+    let body = answer.bytes(usize::MAX).await?;
     Ok(String::from_utf8(body)
         .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }
@@ -492,15 +498,13 @@ fn optional<T>(outcome: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
 
 /// Percent-encodes one path segment or query value.
 pub(crate) fn escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~:".contains(&byte) {
-            escaped.push(byte.into());
-        } else {
-            let _ = write!(escaped, "%{byte:02X}");
-        }
-    }
-    escaped
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~')
+        .remove(b':');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Returns the innermost cause, because the outer layers only name libraries.
@@ -510,21 +514,4 @@ pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures::{StreamExt as _, TryStreamExt as _, stream};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_large_answer_in_small_chunks_is_read_within_the_deadline() {
-        const CHUNK: [u8; 1024] = [b'x'; 1024];
-        const CHUNKS: usize = 64 * 1024;
-        let chunks = stream::iter(0..CHUNKS).then(|_| async {
-            tokio::task::yield_now().await;
-            Ok(CHUNK)
-        });
-        let read = read_text(Box::pin(chunks).into_async_read());
-        let text = tokio::time::timeout(READ_TIMEOUT, read).await.unwrap();
-        assert_eq!(text.unwrap().len(), CHUNKS * CHUNK.len());
-    }
-}
+mod tests;

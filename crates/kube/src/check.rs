@@ -5,14 +5,12 @@ mod outcome;
 pub mod pods;
 mod session;
 
-use std::pin::pin;
 use std::time::Duration;
 
-use futures::AsyncBufReadExt as _;
-use http::{Method, Request, Response, StatusCode, header};
-use kube::client::Body;
+use http::{Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::io::AsyncRead;
 
 use crate::api::{Api, ApiError, WRITE_TIMEOUT, escape, root_cause};
 use crate::decode::parse;
@@ -54,14 +52,12 @@ pub async fn write_and_watch(api: &Api, collection: &str) -> Result<(), ApiError
     let [name, version] = ["name", "resourceVersion"]
         .map(|field| created["metadata"][field].as_str().unwrap_or_default());
     let query = format!("watch=1&resourceVersion={version}&fieldSelector=metadata.name%3D{name}");
-    let request = Request::get(format!("{collection}?{query}"))
-        .body(Vec::new())
-        .map_err(|error| ApiError::Invalid(error.to_string()))?;
-    let events = bounded("the watch", api.client.request_stream(request)).await?;
-    let mut events = pin!(events);
+    let mut events = bounded("the watch", api.watch(&format!("{collection}?{query}"))).await?;
     delete(api, &format!("{collection}/{name}")).await?;
-    let mut event = String::new();
-    bounded("the watch", events.read_line(&mut event)).await?;
+    let event = bounded("the watch", events.line())
+        .await?
+        .unwrap_or_default();
+    let event = String::from_utf8_lossy(&event);
     match parse::<Value>(&event)?["type"].as_str() {
         Some("MODIFIED" | "DELETED") => Ok(()),
         _ => Err(ApiError::Invalid(format!(
@@ -78,13 +74,14 @@ pub async fn log(api: &Api, path: &str) -> Result<String, ApiError> {
         .await
 }
 
-/// Starts a shell script in a container of the Pod at a path. The caller upgrades the response to a WebSocket, which carries stdout.
+/// Starts a shell script in a container of the Pod at a path. Returns a WebSocket, which carries
+/// stdout.
 pub async fn exec(
     api: &Api,
     pod: &str,
     container: &str,
     script: &str,
-) -> Result<Response<()>, ApiError> {
+) -> Result<impl AsyncRead + Unpin + use<>, ApiError> {
     let command = format!("command=sh&command=-c&command={}", escape(script));
     let path = format!("{pod}/exec?container={container}&stdout=true&{command}");
     let request = Request::get(path)
@@ -93,21 +90,14 @@ pub async fn exec(
         .header(header::SEC_WEBSOCKET_VERSION, "13")
         .header(header::SEC_WEBSOCKET_KEY, WEBSOCKET_KEY)
         .header(header::SEC_WEBSOCKET_PROTOCOL, "v4.channel.k8s.io")
-        .body(Body::empty())
+        .body(Vec::new())
         .map_err(|error| ApiError::Invalid(error.to_string()))?;
-    let response = bounded("exec", api.client.send(request)).await?;
-    let status = response.status();
-    if status == StatusCode::SWITCHING_PROTOCOLS {
-        return Ok(response.map(drop));
+    let answer = bounded("exec", api.client.send(request)).await?;
+    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return bounded("exec", answer.upgraded()).await;
     }
-    let body = bounded("exec", response.into_body().collect_bytes()).await?;
-    let text = String::from_utf8_lossy(&body);
-    let refusal: Value = parse(&text).unwrap_or_default();
-    Err(ApiError::Rejected {
-        code: status.as_u16(),
-        message: refusal["message"].as_str().unwrap_or(&text).to_owned(),
-        causes: Vec::new(),
-    })
+    let refusal = async { Ok::<_, ApiError>(ApiError::rejection(answer).await) };
+    Err(bounded("exec", refusal).await?)
 }
 
 async fn bounded<T, E: std::error::Error>(

@@ -1,10 +1,14 @@
-//! An API server in memory, with just enough behavior for tests.
+//! An API server on loopback, with just enough behavior for tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
-use kube::client::Body;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use khactl_tls::api::Client;
 use serde_json::{Value, json};
 
 use crate::Api;
@@ -40,39 +44,56 @@ const KINDS: [(&str, bool); 12] = [
 pub(crate) fn start() -> (Api, Arc<Mutex<Server>>) {
     let server = Arc::new(Mutex::new(Server::default()));
     let shared = Arc::clone(&server);
-    let service = tower::service_fn(move |request: http::Request<Body>| {
-        let server = Arc::clone(&shared);
-        async move {
-            let (parts, body) = request.into_parts();
-            let body =
-                serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
-            let mut server = server.lock().unwrap();
-            let dry_run = parts
-                .uri
-                .query()
-                .is_some_and(|query| query.contains("dryRun"));
-            let before = dry_run.then(|| server.objects.clone());
-            let (code, answer) = match server.answer(parts.method.as_str(), parts.uri.path(), body)
-            {
-                Ok(answer) => (200, answer),
-                Err((code, message)) => {
-                    let details = json!({"causes": [{"field": "spec", "message": message}]});
-                    (
-                        code,
-                        json!({"code": code, "message": message, "details": details}),
-                    )
-                }
-            };
-            if let Some(objects) = before {
-                server.objects = objects;
+    let api = serve(move |head, body| {
+        let mut server = shared.lock().unwrap();
+        let dry_run = head
+            .uri
+            .query()
+            .is_some_and(|query| query.contains("dryRun"));
+        let before = dry_run.then(|| server.objects.clone());
+        let answer = match server.answer(head.method.as_str(), head.uri.path(), body) {
+            Ok(answer) => (200, answer),
+            Err((code, message)) => {
+                let details = json!({"causes": [{"field": "spec", "message": message}]});
+                (
+                    code,
+                    json!({"code": code, "message": message, "details": details}),
+                )
             }
-            let response = http::Response::builder()
-                .status(code)
-                .body(Body::from(answer.to_string().into_bytes()));
-            Ok::<_, Infallible>(response.unwrap())
+        };
+        if let Some(objects) = before {
+            server.objects = objects;
+        }
+        answer
+    });
+    (api, server)
+}
+
+/// A client of a server that answers each request with a status and an object.
+pub(crate) fn serve(
+    answer: impl Fn(&http::request::Parts, Value) -> (u16, Value) + Clone + Send + 'static,
+) -> Api {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let client = Client::new(listener.local_addr().unwrap().to_string(), None);
+    let listener = tokio::net::TcpListener::from_std(listener).unwrap();
+    let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
+        let answer = answer.clone();
+        async move {
+            let (head, body) = request.into_parts();
+            let body = body.collect().await.unwrap().to_bytes();
+            let (code, object) = answer(&head, serde_json::from_slice(&body).unwrap_or_default());
+            let body = Full::<Bytes>::from(object.to_string());
+            Ok::<_, Infallible>(http::Response::builder().status(code).body(body).unwrap())
         }
     });
-    (Api::new(kube::Client::new(service, "default")), server)
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let stream = TokioIo::new(stream);
+            tokio::spawn(http1::Builder::new().serve_connection(stream, service.clone()));
+        }
+    });
+    Api::new(client)
 }
 
 impl Server {

@@ -17,6 +17,7 @@ pub mod endpoints;
 pub mod fencing;
 pub mod flow_control;
 pub mod health;
+pub mod kubeconfig;
 pub mod load_balancer;
 pub mod managed_node;
 pub mod manifest;

@@ -1,7 +1,7 @@
 //! The calls of a load balancer controller: a Service's addresses and Events.
 
 use http::Method;
-use k8s_openapi::jiff::Timestamp;
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::api::escape;
@@ -99,10 +99,7 @@ pub async fn warn(
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::sync::{Arc, Mutex};
-
-    use kube::client::Body;
 
     use super::*;
 
@@ -111,27 +108,20 @@ mod tests {
     async fn publish(keeps: usize) -> (bool, Vec<&'static str>) {
         let log = Arc::new(Mutex::new((0, Vec::new())));
         let shared = Arc::clone(&log);
-        let server = tower::service_fn(move |request: http::Request<Body>| {
-            let log = Arc::clone(&shared);
-            async move {
-                let is_stored = !request.uri().to_string().contains("dryRun");
-                let body = request.into_body().collect_bytes().await.unwrap();
-                let mut object: Value = serde_json::from_slice(&body).unwrap();
-                let mut log = log.lock().unwrap();
-                log.0 += 1;
-                let mode = match object.pointer_mut("/status/loadBalancer/ingress/0/ipMode") {
-                    None => "no address",
-                    Some(_) if log.0 <= keeps => "kept",
-                    Some(mode) => {
-                        *mode = Value::Null;
-                        "dropped"
-                    }
-                };
-                log.1.extend(is_stored.then_some(mode));
-                Ok::<_, Infallible>(http::Response::new(Body::from(
-                    object.to_string().into_bytes(),
-                )))
-            }
+        let api = crate::fake::serve(move |head, mut object| {
+            let is_stored = !head.uri.to_string().contains("dryRun");
+            let mut log = shared.lock().unwrap();
+            log.0 += 1;
+            let mode = match object.pointer_mut("/status/loadBalancer/ingress/0/ipMode") {
+                None => "no address",
+                Some(_) if log.0 <= keeps => "kept",
+                Some(mode) => {
+                    *mode = Value::Null;
+                    "dropped"
+                }
+            };
+            log.1.extend(is_stored.then_some(mode));
+            (200, object)
         });
         let service = ServiceRef {
             namespace: "web",
@@ -139,7 +129,6 @@ mod tests {
             uid: "a",
             resource_version: "7",
         };
-        let api = Api::new(kube::Client::new(server, "default"));
         let ingress = json!([{"ip": "10.77.0.100", "ipMode": "Proxy"}]);
         let published = set_ingress(&api, "test", service, &ingress).await.unwrap();
         let stored = log.lock().unwrap().1.clone();

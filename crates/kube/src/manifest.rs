@@ -15,6 +15,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use encoding_rs::UTF_8;
 use serde_json::Value;
 
 pub use diff::diff;
@@ -222,23 +223,15 @@ fn has_extension(path: &Path, known: &[&str]) -> bool {
 
 /// UTF-8, or UTF-16 with a byte order mark as PowerShell writes it.
 fn decode(bytes: &[u8]) -> Result<String, LineError> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd) = rest.as_chunks();
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
-        text.ok_or((1, "the file is not valid UTF-16".to_owned()))
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes.to_vec()).map_err(|error| {
-            let valid = String::from_utf8_lossy(&bytes[..error.utf8_error().valid_up_to()]);
-            (
-                line_at_end(&valid),
-                "this is not UTF-8; save the file as UTF-8".to_owned(),
-            )
-        })?,
-    };
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed && encoding != UTF_8 {
+        return Err((1, "the file is not valid UTF-16".to_owned()));
+    }
+    if is_malformed {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next();
+        let message = "this is not UTF-8; save the file as UTF-8".to_owned();
+        return Err((line_at_end(valid.unwrap_or_default()), message));
+    }
     // The YAML parser treats a NUL as the end of input, so the objects after it would be pruned.
     if let Some((before, _)) = text.split_once('\0') {
         return Err((

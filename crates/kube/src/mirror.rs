@@ -2,10 +2,8 @@
 //! version, if it has one.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures::AsyncBufReadExt;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -66,23 +64,17 @@ impl Mirror {
             "watch=1&allowWatchBookmarks=true&timeoutSeconds={WATCH_S}&resourceVersion={}",
             escape(&version)
         );
-        let request = http::Request::get(with_query(&self.path, &query)).body(Vec::new());
-        let request = request.map_err(|error| ApiError::Invalid(error.to_string()))?;
-        let begun = timeout(MARGIN, api.client.request_stream(request)).await;
-        let stream = begun
-            .map_err(|_| failure("the watch did not begin"))?
-            .map_err(ApiError::of_client)?;
+        let begun = timeout(MARGIN, api.watch(&with_query(&self.path, &query))).await;
+        let mut events = begun.map_err(|_| failure("the watch did not begin"))??;
         self.version = Some(version);
         let read = async {
-            let mut stream = pin!(stream);
             loop {
                 api.note_unreadable(&self.path, self.unreadable.values().cloned().collect());
-                let mut line = Vec::new();
-                match stream.read_until(b'\n', &mut line).await {
-                    Ok(0) => return Ok(()),
-                    Ok(_) => self.version = None,
-                    Err(_) => return Err(failure("the watch was interrupted")),
-                }
+                let line = events.line().await;
+                let Some(line) = line.map_err(|_| failure("the watch was interrupted"))? else {
+                    return Ok(());
+                };
+                self.version = None;
                 self.version = Some(self.apply(&String::from_utf8_lossy(&line), objects)?);
             }
         };

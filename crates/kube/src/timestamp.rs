@@ -1,6 +1,6 @@
 //! A time in a Kubernetes object. The API accepts years that `jiff` cannot represent, and anyone who writes an object can choose them.
 
-use k8s_openapi::jiff::Timestamp;
+use jiff::Timestamp;
 use serde::Deserialize;
 
 /// Seconds since the Unix epoch. A time beyond the range of [`Timestamp`] counts as that range's end.

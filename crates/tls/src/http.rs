@@ -34,6 +34,18 @@ impl Tls {
         let name = ServerName::IpAddress(address.ip().into());
         Self { config, name }
     }
+
+    /// For the server of an `https://` URL. Also returns its `HOST:PORT`.
+    pub fn for_url(config: Arc<ClientConfig>, url: &str) -> Result<(String, Self), String> {
+        let url = url.parse::<hyper::Uri>().unwrap_or_default();
+        let (Some("https"), Some(host)) = (url.scheme_str(), url.host()) else {
+            return Err("its server is not an https:// URL".to_owned());
+        };
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+        let name = name.map_err(|error| error.to_string())?;
+        let server = format!("{host}:{}", url.port_u16().unwrap_or(443));
+        Ok((server, Self { config, name }))
+    }
 }
 
 /// The stage at which opening a connection failed. Displays as its cause.
@@ -103,7 +115,7 @@ where
             .map_err(ConnectError::Http)?;
         Ok(Self {
             sender,
-            driver: Box::pin(driver),
+            driver: Box::pin(driver.with_upgrades()),
         })
     }
 }

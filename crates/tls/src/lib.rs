@@ -1,16 +1,51 @@
-//! Client connections: the HTTP/1.1 connector ([`http`]), and a TLS client that accepts any certificate ([`unverified`]).
+//! Client connections: TLS settings, the HTTP/1.1 connector ([`http`]), and the client of the
+//! Kubernetes API ([`api`]).
 //!
-//! That TLS client is defined only here, so that a search finds all of its users. It is only safe for probes and health checks, which
-//! send no secrets and use the response only as a sign of life. Requests to peers, etcd and the Kubernetes API never use it.
+//! The TLS client that accepts any certificate ([`unverified`]) is defined only here, so that a
+//! search finds all of its users. It is only safe for probes and health checks, which send no
+//! secrets and use the response only as a sign of life. Requests to peers, etcd and the Kubernetes
+//! API never use it.
 
+pub mod api;
 pub mod http;
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+
+/// A client that trusts only these CAs. `identity` is its certificate chain and its key. All are
+/// PEM.
+pub fn verified(ca: &[u8], identity: Option<(&[u8], &[u8])>) -> Result<ClientConfig, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(ca).map_err(|e| format!("CA certificate: {e}"))? {
+        roots
+            .add(certificate)
+            .map_err(|e| format!("CA certificate: {e}"))?;
+    }
+    if roots.is_empty() {
+        return Err("it contains no CA certificate".to_owned());
+    }
+    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|e| e.to_string())?
+        .with_root_certificates(roots);
+    let Some((chain, key)) = identity else {
+        return Ok(builder.with_no_client_auth());
+    };
+    let chain = certificates(chain).map_err(|e| format!("certificate: {e}"))?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|e| format!("key: {e}"))?;
+    builder
+        .with_client_auth_cert(chain, key)
+        .map_err(|e| e.to_string())
+}
+
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
+    CertificateDer::pem_slice_iter(pem).collect()
+}
 
 /// A client that accepts any server certificate and presents none.
 ///

@@ -12,7 +12,7 @@ use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::time;
 
-const DEFAULT_FILTER: &str = "info,openraft=warn,kube_client=off";
+const DEFAULT_FILTER: &str = "info,openraft=warn";
 const REPEAT_INTERVAL_MS: u64 = 60_000;
 
 /// Logs to standard error. With `KHACTL_LOG`, no message is rate-limited.

@@ -48,7 +48,7 @@ impl Servers {
         let mut all = Vec::new();
         for host in state.control_planes() {
             let address = SocketAddr::new(host.address, spec.control_plane.api_server.port);
-            let api = api_with_timeout(cluster, address, Some(CONNECT_TIMEOUT)).await;
+            let api = api_with_timeout(cluster, address, Some(CONNECT_TIMEOUT));
             all.push(api.map_err(|error| error.cause)?);
         }
         let silent = || "the Kubernetes API does not answer".to_owned();

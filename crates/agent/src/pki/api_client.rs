@@ -35,8 +35,7 @@ pub(crate) async fn api(member: &Member) -> Result<Api, AgentError> {
     let api = api_at(
         &member.cluster,
         (Ipv4Addr::LOCALHOST, spec.balancer.port).into(),
-    )
-    .await?;
+    )?;
     *client = Some((now_s, state.keys.revision, api.clone()));
     Ok(api)
 }
@@ -45,12 +44,12 @@ pub(crate) async fn api(member: &Member) -> Result<Api, AgentError> {
 ///
 /// # Errors
 /// As [`api`].
-pub(crate) async fn api_at(cluster: &Cluster, address: SocketAddr) -> Result<Api, AgentError> {
-    api_with_timeout(cluster, address, None).await
+pub(crate) fn api_at(cluster: &Cluster, address: SocketAddr) -> Result<Api, AgentError> {
+    api_with_timeout(cluster, address, None)
 }
 
 /// Like [`api_at`], with another timeout for connecting.
-pub(crate) async fn api_with_timeout(
+pub(crate) fn api_with_timeout(
     cluster: &Cluster,
     address: SocketAddr,
     timeout: Option<std::time::Duration>,
@@ -63,6 +62,6 @@ pub(crate) async fn api_with_timeout(
     let issued = clients::issue(cluster, CaName::Kubernetes, &client, CONTEXT)?;
     let yaml = kubeconfig::render(cluster, &format!("https://{address}"), client.user, &issued);
     let yaml = yaml.map_err(|error| error.with_context(CONTEXT))?;
-    let api = Api::with_connect_timeout(&yaml, timeout).await;
+    let api = Api::with_connect_timeout(&yaml, timeout);
     api.map_err(|error| AgentError::new(codes::PKI_ERROR, CONTEXT, error, "report this as a bug"))
 }

@@ -111,9 +111,7 @@ async fn withdraw(
             Ok(Answer::Deleted)
         }
         Call::Unlist(through, conditions, permit) => {
-            let api = api_at(cluster, through)
-                .await
-                .map_err(|error| error.cause)?;
+            let api = api_at(cluster, through).map_err(|error| error.cause)?;
             let allowed = |listed: &[IpAddr]| may_withdraw(address, listed, &conditions);
             match khactl_kube::endpoints::withdraw(&api, address, allowed, &permit).await {
                 Ok(true) => Ok(Answer::Unlisted),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use chrono::{DateTime, SecondsFormat};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::Catalog;
@@ -223,8 +223,7 @@ fn gap_after(span: &Span, next: Option<&Span>, runs: &[Run]) -> Option<Gap> {
 
 /// RFC 3339 in UTC.
 pub(super) fn time(at_ms: i64) -> String {
-    DateTime::from_timestamp_millis(at_ms).map_or_else(
-        || format!("{at_ms} ms"),
-        |time| time.to_rfc3339_opts(SecondsFormat::AutoSi, true),
-    )
+    let digits = if at_ms % 1000 == 0 { 0 } else { 3 };
+    Timestamp::from_millisecond(at_ms)
+        .map_or_else(|_| format!("{at_ms} ms"), |time| format!("{time:.digits$}"))
 }

@@ -6,7 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use chrono::{DateTime, Datelike};
+use jiff::Timestamp;
+use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
 
 use super::Catalog;
@@ -191,8 +192,8 @@ impl Retention {
         // The Unix epoch was a Thursday.
         keep(self.weekly, |ms| (ms.div_euclid(DAY_MS) + 3).div_euclid(7));
         keep(self.monthly, |ms| {
-            let time = DateTime::from_timestamp_millis(ms).unwrap_or_default();
-            i64::from(time.year()) * 12 + i64::from(time.month0())
+            let time = Offset::UTC.to_datetime(Timestamp::from_millisecond(ms).unwrap_or_default());
+            i64::from(time.year()) * 12 + i64::from(time.month())
         });
         kept
     }

@@ -13,6 +13,7 @@ pub(crate) struct Proxy {
     admits: &'static str,
     target: SocketAddr,
     asked: Arc<Mutex<Vec<String>>>,
+    logins: Arc<Mutex<Vec<String>>>,
 }
 
 impl Proxy {
@@ -23,6 +24,7 @@ impl Proxy {
             admits,
             target,
             asked: Arc::default(),
+            logins: Arc::default(),
         };
         let serving = proxy.clone();
         thread::spawn(move || {
@@ -44,6 +46,11 @@ impl Proxy {
         asked.clone()
     }
 
+    /// The values of `Proxy-Authorization` received so far.
+    pub(crate) fn logins(&self) -> Vec<String> {
+        self.logins.lock().unwrap().clone()
+    }
+
     fn serve(&self, mut client: TcpStream) -> io::Result<()> {
         // Read byte by byte, so that the TLS data after the headers is not consumed.
         let mut head = BufReader::with_capacity(1, client.try_clone()?);
@@ -54,6 +61,11 @@ impl Proxy {
             line.clear();
             if head.read_line(&mut line)? == 0 {
                 return Ok(());
+            }
+            if let Some((name, login)) = line.split_once(':')
+                && name.eq_ignore_ascii_case("proxy-authorization")
+            {
+                self.logins.lock().unwrap().push(login.trim().to_owned());
             }
         }
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);

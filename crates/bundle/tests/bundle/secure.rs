@@ -14,6 +14,7 @@ use crate::upstream::{Fault, Upstream};
 /// An expiry year far in the future.
 const LATER: i32 = 4000;
 const HERE: &str = "127.0.0.1";
+const MIRROR: &str = "https://mirror.test";
 
 fn made(from: &str, access: Access, out: PathBuf) -> Result<Created, BundleError> {
     let options = BundleOptions {
@@ -33,6 +34,13 @@ fn refused(from: &str, access: Access) -> BundleError {
 
 fn trusting(ca: &Ca) -> Access {
     Access::trusting([ca.certificate.clone()])
+}
+
+fn with(access: Access, from: &str, environment: &[(&str, &str)]) -> Result<Access, BundleError> {
+    access.with_environment(&Source::of(Some(from)), |name| {
+        let found = environment.iter().find(|(key, _)| *key == name);
+        found.map(|(_, value)| (*value).to_owned())
+    })
 }
 
 /// Serves `site` over TLS on loopback, and returns its URL.
@@ -129,9 +137,9 @@ fn a_proxy_leads_to_a_site_whose_name_this_machine_does_not_know() {
     let config = ca.server("mirror.test", LATER);
     let front = serve_tls(site.address(), config, Close::Graceful);
     let proxy = Proxy::start("mirror.test:443", front);
-    let access = trusting(&ca).through(&proxy.url()).unwrap();
+    let access = with(trusting(&ca), MIRROR, &[("HTTPS_PROXY", &proxy.url())]).unwrap();
     let out = dir.path().join("b.tar.gz");
-    made("https://mirror.test", access, out).unwrap();
+    made(MIRROR, access, out).unwrap();
     // One connection per file: each Kubernetes binary and its checksum, and etcd's archive and checksum list.
     let connections = KUBERNETES.len() * 2 + 2;
     assert_eq!(
@@ -141,12 +149,83 @@ fn a_proxy_leads_to_a_site_whose_name_this_machine_does_not_know() {
 }
 
 #[test]
-fn a_proxy_refusal_is_reported_with_its_status() {
+fn a_proxy_refusal_is_reported() {
     let (site, ca) = (site(host_arch()), Ca::new());
     let proxy = Proxy::start("elsewhere.test:443", site.address());
-    let access = trusting(&ca).through(&proxy.url()).unwrap();
-    let error = refused("https://mirror.test", access);
+    let access = with(trusting(&ca), MIRROR, &[("HTTPS_PROXY", &proxy.url())]).unwrap();
+    let error = refused(MIRROR, access);
     assert_eq!(error.code(), "KHA1202");
-    assert!(error.to_string().contains("403"), "{error}");
+    assert!(error.to_string().contains("the proxy refused"), "{error}");
     assert!(site.take_requests().is_empty());
+}
+
+#[test]
+fn the_variable_of_the_scheme_wins_and_keeps_its_credentials() {
+    let site = Upstream::start();
+    let proxy = Proxy::start("elsewhere.test:443", site.address());
+    let url = proxy.url().replace("http://", "ann:p%40ss@");
+    let socks = "socks5://127.0.0.1:1080";
+    for environment in [
+        [
+            ("ALL_PROXY", socks),
+            ("HTTPS_PROXY", ""),
+            ("https_proxy", &url),
+        ],
+        [
+            ("HTTPS_PROXY", ""),
+            ("NO_PROXY", "other.test"),
+            ("HTTP_PROXY", &url),
+        ],
+    ] {
+        let before = proxy.logins().len();
+        refused(
+            MIRROR,
+            with(Access::default(), MIRROR, &environment).unwrap(),
+        );
+        assert_eq!(proxy.logins()[before], "Basic YW5uOnBAc3M=");
+    }
+    let environment = [("HTTPS_PROXY", socks), ("HTTP_PROXY", &url)];
+    assert!(with(Access::default(), "http://mirror.test", &environment).is_ok());
+}
+
+#[test]
+fn an_unusable_proxy_is_refused_without_its_password_unless_the_site_bypasses_it() {
+    let list = "corp.test, 10.0.0.0/8,,fd00::/64 fd01::1,*.lab.test";
+    for (list, host, is_direct) in [
+        (list, "corp.test", true),
+        (list, "Mirror.Corp.test:8443", true),
+        (list, "notcorp.test", false),
+        (list, "10.1.2.3", true),
+        (list, "192.0.2.3", false),
+        (list, "[fd00::5]:8443", true),
+        (list, "[fd01:0::1]", true),
+        (list, "[fd01::2]", false),
+        (list, "a.lab.test", true),
+        ("*", "a.test", true),
+        ("*", "192.0.2.3", true),
+    ] {
+        for proxy in ["socks5://ann:secret@p:1080", "ftp://ann:secret@p:21"] {
+            let environment = [("HTTPS_PROXY", proxy), ("no_proxy", list)];
+            let outcome = with(Access::default(), &format!("https://{host}"), &environment);
+            assert_eq!(outcome.is_ok(), is_direct, "{host}");
+            if let Err(error) = outcome {
+                assert_eq!(error.code(), "KHA1201", "{proxy}");
+                assert!(!error.to_string().contains("secret"), "{error}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_site_in_no_proxy_is_contacted_directly() {
+    let dir = tempfile::tempdir().unwrap();
+    let site = site(host_arch());
+    let proxy = Proxy::start("elsewhere.test:443", site.address());
+    let environment = [
+        ("HTTP_PROXY", &*proxy.url()),
+        ("NO_PROXY", "a.test 127.0.0.0/8"),
+    ];
+    let access = with(Access::default(), &site.url(), &environment).unwrap();
+    made(&site.url(), access, dir.path().join("b.tar.gz")).unwrap();
+    assert!(proxy.asked().is_empty());
 }

@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
 use khactl_errors::{chain, codes};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -24,13 +23,9 @@ const BINARY: u8 = 2;
 pub async fn shell(session: &Session, pod: &Pod, script: &str) -> Result<String, Fault> {
     let path = session.path(&format!("pods/{}", pod.name));
     let script = format!("exec 2>&1; {script}");
-    let response = Box::pin(check::exec(&session.api, &path, APP, &script)).await;
-    let response = response.map_err(|error| refused(pod, error))?;
-    let output = async {
-        let stream = hyper::upgrade::on(response).await;
-        read_output(TokioIo::new(stream.map_err(io::Error::other)?)).await
-    };
-    tokio::time::timeout(SCRIPT_TIMEOUT, output)
+    let stream = Box::pin(check::exec(&session.api, &path, APP, &script)).await;
+    let stream = stream.map_err(|error| refused(pod, error))?;
+    tokio::time::timeout(SCRIPT_TIMEOUT, read_output(stream))
         .await
         .map_err(|_| fault(pod, "the command did not end"))?
         .map_err(|error| fault(pod, &chain(&error)))

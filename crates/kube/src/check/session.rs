@@ -56,7 +56,7 @@ impl Session {
         image: String,
         timeout: Duration,
     ) -> Result<Self, ApiError> {
-        let api = Api::from_kubeconfig(&cluster.kubeconfig).await?;
+        let api = Api::from_kubeconfig(&cluster.kubeconfig)?;
         let labels = json!({LABEL: "true", "pod-security.kubernetes.io/enforce": "restricted"});
         let annotations = json!({LIFETIME: lifetime_s(timeout).to_string()});
         let namespace = json!({

@@ -95,7 +95,7 @@ fn read_all(objects: &[Value]) -> (Vec<usize>, Vec<bool>, BTreeMap<String, Vec<S
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime
-        .enable_time()
+        .enable_all()
         .build()
         .unwrap()
         .block_on(read)

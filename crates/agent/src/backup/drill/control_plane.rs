@@ -144,9 +144,7 @@ impl ControlPlane {
             self.user,
             &self.work.path(""),
         )?;
-        let api = Api::from_kubeconfig(&self.kubeconfig)
-            .await
-            .map_err(|error| failed(&chain(&error)))?;
+        let api = Api::from_kubeconfig(&self.kubeconfig).map_err(|error| failed(&chain(&error)))?;
         // /readyz never passes while Secrets cannot be decrypted, whereas listing them reports the cause.
         let answers = || async {
             api.get("/api/v1/namespaces?limit=1")

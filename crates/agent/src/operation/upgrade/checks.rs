@@ -258,8 +258,7 @@ pub(super) async fn metrics(cluster: &Cluster, spec: &ValidSpec) -> Result<Strin
         let api = api_at(
             cluster,
             SocketAddr::new(host.address, spec.control_plane.api_server.port),
-        )
-        .await;
+        );
         let api = api.map_err(|error| failed(error.cause))?;
         api.text("/metrics")
             .await

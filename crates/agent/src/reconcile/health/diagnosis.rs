@@ -127,9 +127,7 @@ async fn ask(member: &Member, client: Option<Api>) -> Option<Api> {
             .api_server
             .port;
         let address = SocketAddr::new(cluster.record.address, port);
-        api_with_timeout(cluster, address, Some(flow_control::TIMEOUT))
-            .await
-            .ok()?
+        api_with_timeout(cluster, address, Some(flow_control::TIMEOUT)).ok()?
     };
     let users = flow_control::busiest_users(&api)
         .await

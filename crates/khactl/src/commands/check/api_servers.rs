@@ -77,7 +77,7 @@ pub(super) async fn check(session: &Session) -> Vec<Outcome> {
 async fn through(session: &Session, way: &str, to: Option<SocketAddr>) -> Outcome {
     let attempt = || async {
         let api = match to {
-            Some(to) => Api::from_kubeconfig(&redirected(&session.cluster.kubeconfig, to)).await?,
+            Some(to) => Api::from_kubeconfig(&redirected(&session.cluster.kubeconfig, to))?,
             None => session.api.clone(),
         };
         write_and_watch(&api, &session.path("configmaps")).await

@@ -88,7 +88,7 @@ async fn call_pods(
             advice,
         )
     };
-    let api = Api::from_kubeconfig(&redirected(&session.cluster.kubeconfig, server)).await;
+    let api = Api::from_kubeconfig(&redirected(&session.cluster.kubeconfig, server));
     let api = api.map_err(|error| fault(format!("cannot be used: {error}")))?;
     for pod in pods {
         let path = session.path(&format!("pods/{}:{PORT}/proxy/name", pod.name));

@@ -1,18 +1,12 @@
-//! A minimal Kubernetes client with one connection and no retries, cache or fallback address, so that every reported success is a real
-//! acknowledgement.
+//! Timed calls of the Kubernetes API over one connection. There are no retries, and there is no
+//! cache or fallback address, so every reported success is a real acknowledgement.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1::SendRequest;
-use hyper::{Method, Request, Response, StatusCode, header};
+use hyper::{Method, Request, StatusCode, header};
 use khactl_errors::chain;
 use khactl_measure::{Sample, SampleKind, now_us};
-use khactl_tls::http::{Connection, Tls};
-use tokio::task::JoinSet;
+use khactl_tls::api::{Answer, Client};
 
 use super::kubeconfig::Access;
 use super::sample;
@@ -24,22 +18,16 @@ const ANSWER_BYTES_MAX: usize = 256 << 20;
 pub struct Api {
     access: Access,
     timeout: Duration,
-    open: Option<Open>,
-}
-
-struct Open {
-    sender: SendRequest<Full<Bytes>>,
-    /// The task that drives the connection. Dropping it closes the connection.
-    _connection: JoinSet<()>,
+    client: Client,
 }
 
 impl Api {
     /// `timeout` is for one call, the connect included.
     pub fn new(access: Access, timeout: Duration) -> Self {
         Self {
+            client: access.client(),
             access,
             timeout,
-            open: None,
         }
     }
 
@@ -49,21 +37,14 @@ impl Api {
         method: Method,
         path: &str,
         body: String,
-    ) -> Result<(StatusCode, Bytes), String> {
-        // Take the connection, so that it is not reused after a failed or cancelled call.
-        let open = self.open.take();
+    ) -> Result<(StatusCode, Vec<u8>), String> {
         let exchange = async {
-            let (open, answer) = self.send(open, method, path, body).await?;
+            let answer = send(&self.client, method, path, body).await?;
             let status = answer.status();
-            let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX)
-                .collect()
-                .await
-                .map_err(|error| chain(error.as_ref()))?;
-            Ok::<_, String>((open, (status, body.to_bytes())))
+            let body = answer.bytes(ANSWER_BYTES_MAX).await;
+            Ok((status, body.map_err(|error| chain(&error))?))
         };
-        let (open, answer) = within(self.timeout, Box::pin(exchange)).await??;
-        self.open = Some(open);
-        Ok(answer)
+        within(self.timeout, Box::pin(exchange)).await?
     }
 
     /// One timed call. A GET counts as a read, and any other as a write.
@@ -82,72 +63,44 @@ impl Api {
         sample(kind, at_us, outcome)
     }
 
-    /// Passes on each line of a watch, which has its own connection. Fails if the watch is silent for longer than `silence`.
+    /// Passes on each line of a watch, which has its own connection. Fails if the watch is silent
+    /// for longer than `silence`.
     pub(crate) async fn watch(
         &self,
         path: &str,
         silence: Duration,
         mut on_line: impl FnMut(&[u8]),
     ) -> Result<(), String> {
-        let request = Box::pin(self.send(None, Method::GET, path, String::new()));
-        let (_open, answer) = within(self.timeout, request).await??;
+        let client = self.access.client();
+        let request = Box::pin(send(&client, Method::GET, path, String::new()));
+        let mut answer = within(self.timeout, request).await??;
         if !answer.status().is_success() {
             return Err(answer.status().to_string());
         }
-        let (mut body, mut line) = (answer.into_body(), Vec::<u8>::new());
-        while let Some(frame) = within(silence, body.frame()).await? {
-            let frame = frame.map_err(|error| chain(&error))?;
-            for byte in frame.into_data().unwrap_or_default() {
-                if byte == b'\n' {
-                    on_line(&line);
-                    line.clear();
-                } else {
-                    line.push(byte);
-                }
-            }
+        while let Some(line) = within(silence, answer.line())
+            .await?
+            .map_err(|e| chain(&e))?
+        {
+            on_line(&line);
         }
         Ok(())
     }
+}
 
-    async fn send(
-        &self,
-        open: Option<Open>,
-        method: Method,
-        path: &str,
-        body: String,
-    ) -> Result<(Open, Response<Incoming>), String> {
-        let mut open = match open {
-            Some(open) if !open.sender.is_closed() => open,
-            _ => self.connect().await?,
-        };
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::HOST, &self.access.server)
-            .header(header::CONTENT_TYPE, "application/json")
-            .header(header::ACCEPT, "application/json")
-            .body(Full::from(body))
-            .map_err(|error| chain(&error))?;
-        open.sender.ready().await.map_err(|error| chain(&error))?;
-        let answer = open
-            .sender
-            .send_request(request)
-            .await
-            .map_err(|error| chain(&error))?;
-        Ok((open, answer))
-    }
-
-    async fn connect(&self) -> Result<Open, String> {
-        let (config, name) = (Arc::clone(&self.access.config), self.access.name.clone());
-        let (sender, tasks) = Connection::open(&self.access.server, Some(Tls { config, name }))
-            .await
-            .map_err(|error| chain(&error))?
-            .spawn();
-        Ok(Open {
-            sender,
-            _connection: tasks,
-        })
-    }
+async fn send<'a>(
+    client: &'a Client,
+    method: Method,
+    path: &str,
+    body: String,
+) -> Result<Answer<'a>, String> {
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
+        .header(header::CONTENT_TYPE, "application/json")
+        .header(header::ACCEPT, "application/json")
+        .body(body)
+        .map_err(|error| chain(&error))?;
+    client.send(request).await.map_err(|error| chain(&error))
 }
 
 async fn within<T>(timeout: Duration, step: impl Future<Output = T>) -> Result<T, String> {

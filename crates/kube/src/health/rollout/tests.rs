@@ -1,4 +1,4 @@
-use k8s_openapi::jiff::Timestamp;
+use jiff::Timestamp;
 use khactl_model::manifests::ManifestSet;
 use serde_json::{Value, from_value, json};
 

@@ -202,7 +202,7 @@ async fn is_cached(
 }
 
 async fn cached_pods(member: &Member, server: SocketAddr, name: &str) -> Option<usize> {
-    let api = api_at(&member.cluster, server).await.ok()?;
+    let api = api_at(&member.cluster, server).ok()?;
     let read = tokio::time::timeout(CACHE_TIMEOUT, Pods::cached_on(&api, name));
     Some(Box::pin(read).await.ok()?.ok()?.leaving.len())
 }

@@ -127,7 +127,7 @@ proptest! {
             IpAddr::V4(it) => IpAddr::V4((it.to_bits() ^ 1).into()),
             IpAddr::V6(it) => IpAddr::V6((it.to_bits() ^ 1).into()),
         };
-        let pattern = Regex::new(&policy::pattern(&[own])).unwrap();
+        let pattern = Regex::new(&format!("(?-u){}", policy::pattern(&[own]))).unwrap();
         for (address, is_own) in [(own, true), (neighbor, false)] {
             for text in notations(address) {
                 prop_assert_eq!(pattern.is_match(&text), is_own, "{} {}", text, pattern);
