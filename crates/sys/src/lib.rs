@@ -15,6 +15,7 @@ pub mod detach;
 pub mod entropy;
 pub mod heap;
 pub mod interfaces;
+pub mod mounts;
 pub mod own_network;
 pub mod packet;
 pub mod pidfd;

@@ -4,6 +4,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::mounts::{self, Mount};
+
 /// Microseconds per second. The lease thread uses less than 1 % of a CPU.
 const BUDGET_US: u32 = 50_000;
 
@@ -13,9 +15,8 @@ const FILE: &str = "cpu.rt_runtime_us";
 /// Fails with the kernel's reason if one of them may not be given any.
 pub(crate) fn grant() -> io::Result<()> {
     // In cgroup v1, each thread can be in a different group.
-    let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo")?;
     let groups = std::fs::read_to_string("/proc/thread-self/cgroup")?;
-    for group in group_and_ancestors(&mounts, &groups) {
+    for group in group_and_ancestors(&mounts::read()?, &groups) {
         let file = group.join(FILE);
         match std::fs::read_to_string(&file) {
             Ok(text) if text.trim() == "0" => std::fs::write(&file, BUDGET_US.to_string())?,
@@ -28,13 +29,12 @@ pub(crate) fn grant() -> io::Result<()> {
 
 /// Whether the cpu controller belongs to cgroup v1. The groups of cgroup v2 have no real-time budgets.
 pub(crate) fn has_budgets() -> bool {
-    let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo");
-    mounts.is_ok_and(|mounts| mounts.lines().any(|line| cpu_mount(line).is_some()))
+    mounts::read().is_ok_and(|all| all.iter().any(|mount| mount.has_controller("cpu")))
 }
 
 /// The directories of the thread's cgroup v1 cpu group and its ancestors, top down, without the root.
-fn group_and_ancestors(mountinfo: &str, cgroup: &str) -> Vec<PathBuf> {
-    let Some((mounted, root)) = mountinfo.lines().find_map(cpu_mount) else {
+fn group_and_ancestors(mounts: &[Mount], cgroup: &str) -> Vec<PathBuf> {
+    let Some(cpu) = mounts.iter().find(|mount| mount.has_controller("cpu")) else {
         return Vec::new();
     };
     let own = cgroup.lines().find_map(|line| {
@@ -42,10 +42,10 @@ fn group_and_ancestors(mountinfo: &str, cgroup: &str) -> Vec<PathBuf> {
         let (controllers, path) = rest.split_once(':')?;
         controllers.split(',').any(|c| c == "cpu").then_some(path)
     });
-    let Some(own) = own.and_then(|own| Path::new(own).strip_prefix(root).ok()) else {
+    let Some(own) = own.and_then(|own| Path::new(own).strip_prefix(&cpu.root).ok()) else {
         return Vec::new();
     };
-    let mut directory = PathBuf::from(mounted);
+    let mut directory = cpu.point.clone();
     let parts = own.iter().filter(|part| *part != "/");
     parts
         .map(|part| {
@@ -53,17 +53,6 @@ fn group_and_ancestors(mountinfo: &str, cgroup: &str) -> Vec<PathBuf> {
             directory.clone()
         })
         .collect()
-}
-
-/// The mount point and root group of a cgroup v1 cpu mount (proc_pid_mountinfo(5)).
-fn cpu_mount(line: &str) -> Option<(&str, &str)> {
-    let (about, kind) = line.split_once(" - ")?;
-    let mut kind = kind.split(' ');
-    let is_cgroup = kind.next() == Some("cgroup");
-    let options = kind.nth(1)?;
-    let mut about = about.split(' ').skip(3);
-    let (root, mounted) = (about.next()?, about.next()?);
-    (is_cgroup && options.split(',').any(|option| option == "cpu")).then_some((mounted, root))
 }
 
 #[cfg(test)]
@@ -78,7 +67,7 @@ mod tests {
     #[test]
     fn every_group_above_the_threads_own_is_found_from_the_top() {
         let groups = "5:cpuset:/x\n4:cpu,cpuacct:/system.slice/khad.service\n0::/y\n";
-        let found = group_and_ancestors(MOUNTS, groups);
+        let found = group_and_ancestors(&mounts::parse(MOUNTS), groups);
         let cpu = Path::new("/sys/fs/cgroup/cpu,cpuacct");
         assert_eq!(
             found,
@@ -92,14 +81,14 @@ mod tests {
     #[test]
     fn a_part_of_the_hierarchy_that_is_mounted_alone_counts_from_there() {
         let mounts = "32 31 0:29 /pod /cpu rw - cgroup cgroup rw,cpu\n";
-        let found = group_and_ancestors(mounts, "4:cpu:/pod/inner\n");
+        let found = group_and_ancestors(&mounts::parse(mounts), "4:cpu:/pod/inner\n");
         assert_eq!(found, [Path::new("/cpu/inner")]);
     }
 
     #[test]
     fn the_root_and_the_unified_hierarchy_need_nothing() {
-        assert!(group_and_ancestors(MOUNTS, "4:cpu,cpuacct:/\n").is_empty());
+        assert!(group_and_ancestors(&mounts::parse(MOUNTS), "4:cpu,cpuacct:/\n").is_empty());
         let unified = "32 31 0:29 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n";
-        assert!(group_and_ancestors(unified, "0::/khactl/khavip\n").is_empty());
+        assert!(group_and_ancestors(&mounts::parse(unified), "0::/khactl/khavip\n").is_empty());
     }
 }

@@ -8,6 +8,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use khactl_sys::mounts::{self, Mount};
+
 use crate::cgroup::remove_empty;
 use crate::error::{LabError, Result};
 use crate::layout::HostLayout;
@@ -90,11 +92,10 @@ pub(crate) fn own_cpu_group() -> Result<Option<PathBuf>> {
 }
 
 fn read_own_groups() -> Result<Vec<(String, PathBuf)>> {
-    let read = |path: &str| fs::read_to_string(path).map_err(LabError::file("read", path));
-    Ok(own_groups(
-        &read("/proc/self/mountinfo")?,
-        &read("/proc/self/cgroup")?,
-    ))
+    const GROUPS: &str = "/proc/self/cgroup";
+    let mounts = mounts::read().map_err(LabError::file("read", "/proc/thread-self/mountinfo"))?;
+    let groups = fs::read_to_string(GROUPS).map_err(LabError::file("read", GROUPS))?;
+    Ok(own_groups(&mounts, &groups))
 }
 
 /// Removes the recorded groups of a host whose processes were killed.
@@ -138,17 +139,14 @@ fn record_of(host: &HostLayout, state_dir: &Path) -> PathBuf {
 }
 
 /// The controllers of each mounted v1 hierarchy, and the directory of the caller's group in it.
-fn own_groups(mountinfo: &str, cgroup: &str) -> Vec<(String, PathBuf)> {
+fn own_groups(mounts: &[Mount], cgroup: &str) -> Vec<(String, PathBuf)> {
     let group_of = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
         let first = controllers.split(',').next()?;
-        let directory = mountinfo.lines().find_map(|mount| {
-            let (place, filesystem) = mount.split_once(" - cgroup ")?;
-            let mut options = filesystem.split(' ').nth(1)?.split(',');
-            options.find(|option| *option == first)?;
-            let mut place = place.split(' ').skip(3);
-            let below = Path::new(path).strip_prefix(place.next()?).ok()?;
-            Some(Path::new(place.next()?).join(below))
+        let mut hierarchies = mounts.iter().filter(|mount| mount.has_controller(first));
+        let directory = hierarchies.find_map(|mount| {
+            let below = Path::new(path).strip_prefix(&mount.root).ok()?;
+            Some(mount.point.join(below))
         })?;
         Some((controllers.to_owned(), directory))
     };
@@ -173,6 +171,6 @@ mod tests {
             ("name=systemd", "/sys/fs/cgroup/systemd/b"),
         ];
         let expected = expected.map(|(name, path)| (name.to_owned(), PathBuf::from(path)));
-        assert_eq!(own_groups(mountinfo, cgroup), expected);
+        assert_eq!(own_groups(&mounts::parse(mountinfo), cgroup), expected);
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use khactl_model::spec::EvictionThresholds;
+use khactl_sys::mounts;
 
 use crate::{Error, Result, Usage};
 
@@ -172,20 +173,14 @@ impl Space {
 /// A mount point of `fstab` that contains `path` and has nothing mounted on it.
 fn missing_mount(fstab: &Path, path: &Path) -> Option<PathBuf> {
     let table = fs::read_to_string(fstab).ok()?;
-    let mut wanted = column(&table, 1)
-        .filter(|point| point.is_absolute() && point.parent().is_some() && path.starts_with(point));
+    let mut wanted = (table
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#')))
+    .filter_map(|line| line.split_whitespace().nth(1))
+    .map(|field| mounts::unescape(field.as_bytes()))
+    .filter(|point| point.is_absolute() && point.parent().is_some() && path.starts_with(point));
     wanted.find(|point| {
         let real = fs::canonicalize(point).unwrap_or_else(|_| point.clone());
-        fs::read("/proc/self/mountinfo")
-            .is_ok_and(|all| column(&String::from_utf8_lossy(&all), 4).all(|found| found != real))
+        mounts::read().is_ok_and(|all| all.iter().all(|mount| mount.point != real))
     })
-}
-
-/// The paths in one column of a mount table.
-fn column(table: &str, index: usize) -> impl Iterator<Item = PathBuf> {
-    let entries = table.lines().map(str::trim_start);
-    entries
-        .filter(|line| !line.starts_with('#'))
-        .filter_map(move |line| line.split_whitespace().nth(index))
-        .map(|field| field.replace("\\040", " ").into())
 }
