@@ -7,23 +7,15 @@ pub struct NotText;
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, and removes the mark.
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    };
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     // The YAML parser would take a NUL for the end of the file.
-    let text = text.filter(|text| !text.contains('\0')).ok_or(NotText)?;
+    if is_malformed || text.contains('\0') {
+        return Err(NotText);
+    }
     // Concatenated PEM files keep their marks, and a PEM parser skips the block after one.
     Ok(text
         .trim_start_matches('\u{feff}')
         .replace("\n\u{feff}-----BEGIN", "\n-----BEGIN"))
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, odd) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    String::from_utf16(&units).ok().filter(|_| odd.is_empty())
 }
 
 #[cfg(test)]

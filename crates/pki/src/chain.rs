@@ -4,8 +4,6 @@ mod constraints;
 #[cfg(test)]
 mod tests;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use rcgen::{KeyPair, PublicKeyData};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -259,9 +257,6 @@ pub(crate) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
 }
 
 pub(crate) fn pem_of(der: &[u8]) -> String {
-    let lines: Vec<_> = der.chunks(48).map(|line| STANDARD.encode(line)).collect();
-    format!(
-        "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
-        lines.join("\n")
-    )
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    pem::encode_config(&pem::Pem::new("CERTIFICATE", der), config)
 }

@@ -1,7 +1,5 @@
 //! Renders a self-contained kubeconfig.
 
-use std::fmt::Write as _;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
@@ -57,25 +55,9 @@ impl Kubeconfig<'_> {
     }
 }
 
-/// A double-quoted YAML scalar: names like `system:kube-scheduler` or `123` must stay text.
+/// A JSON string, which is also a YAML scalar: a name like `123` must stay text.
 fn quoted(text: &str) -> String {
-    let mut quoted = String::with_capacity(text.len() + 2);
-    quoted.push('"');
-    for character in text.chars() {
-        match character {
-            '"' | '\\' => {
-                quoted.push('\\');
-                quoted.push(character);
-            }
-            _ if character.is_control() => {
-                // Writing to a string cannot fail.
-                let _ = write!(quoted, "\\U{:08X}", u32::from(character));
-            }
-            _ => quoted.push(character),
-        }
-    }
-    quoted.push('"');
-    quoted
+    serde_json::Value::from(text).to_string()
 }
 
 impl std::fmt::Debug for Kubeconfig<'_> {
@@ -104,6 +86,6 @@ mod tests {
 
     #[test]
     fn odd_names_stay_text() {
-        assert_eq!(quoted("a\"b\\c\n"), "\"a\\\"b\\\\c\\U0000000A\"");
+        assert_eq!(quoted("a\"b\\c\n"), "\"a\\\"b\\\\c\\n\"");
     }
 }

@@ -1,11 +1,10 @@
 //! What the nodes need to pull images, from the spec and the contents of its files.
 
-use std::fmt::Write as _;
-
 use khactl_model::nodes::{Proxy, Pulls, Registry, Secret};
 use khactl_model::spec::{
     ANY_REGISTRY, ClusterSpec, NodeFileContents, NodeFileKind, ProxySpec, RegistrySpec,
 };
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 pub fn pulls(spec: &ClusterSpec, contents: &NodeFileContents) -> Pulls {
     let Some(nodes) = &spec.nodes else {
@@ -74,15 +73,12 @@ fn own_destinations(spec: &ClusterSpec) -> Vec<String> {
 }
 
 fn percent_encoded(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]
