@@ -25,3 +25,5 @@ pub mod upgrade_plan;
 
 /// The port of the agents' API (TCP) and of the lease protocol (UDP).
 pub const AGENT_PORT: u16 = 9443;
+/// The port on which etcd's members reach each other.
+pub const ETCD_PEER_PORT: u16 = 2380;

@@ -1,14 +1,13 @@
 //! Finds out what answers at a member's recorded address (`khactl_plan::maintenance::responders`).
 
 use futures::future::join_all;
-use khactl_model::AGENT_PORT;
 use khactl_model::state::{ClusterState, Host};
+use khactl_model::{AGENT_PORT, ETCD_PEER_PORT};
 use khactl_plan::maintenance::responders::{Agent, Responders};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-use super::seed::ETCD_PEER_PORT;
 use crate::net::probe_back;
 
 /// A running host accepts a connection much faster.

@@ -1,5 +1,6 @@
 //! What a new cluster takes over from a backup or from kubeadm. Whatever is missing is generated.
 
+use khactl_model::ETCD_PEER_PORT;
 use khactl_model::carried_keys::InterruptedRotation;
 use khactl_model::command::{AddToken, SealedCa, SealedSecret};
 use khactl_model::manifests::ManifestSet;
@@ -19,7 +20,6 @@ use crate::state::agent::Agent;
 use crate::time::now_s;
 
 const CONTEXT: &str = "create the CAs of a new cluster";
-pub(super) const ETCD_PEER_PORT: u16 = 2380;
 const PREPARE: &str = "prepare";
 
 /// The identity and the keys.

@@ -3,10 +3,10 @@
 
 use futures::future::join_all;
 use khactl_host::preflight::{PathTarget, path};
-use khactl_model::AGENT_PORT;
 use khactl_model::preflight::{FullSize, PathFacts};
 use khactl_model::spec::{API_PORT, Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Role};
+use khactl_model::{AGENT_PORT, ETCD_PEER_PORT};
 use khactl_plan::majority_round_trip;
 use khactl_plan::preflight::paths::{check as check_facts, full_size, query_failed};
 use khactl_proto::v1::{self, Finding, TryPathsRequest};
@@ -22,7 +22,7 @@ use crate::state::views::Views;
 use crate::time;
 
 /// etcd's client and peer ports.
-const ETCD_PORTS: [u16; 2] = [2379, 2380];
+const ETCD_PORTS: [u16; 2] = [khactl_host::etcd::CLIENT_PORT, ETCD_PEER_PORT];
 /// The remote host probes all its paths concurrently, each within five seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// An upper bound on the number of hosts in a cluster.

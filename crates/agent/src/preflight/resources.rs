@@ -3,6 +3,7 @@
 use khactl_errors::{chain, codes};
 use khactl_host::network;
 use khactl_host::ports::{self, Protocol};
+use khactl_model::ETCD_PEER_PORT;
 use khactl_model::spec::{Code, Mode, ValidSpec};
 use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -136,7 +137,7 @@ async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Ve
         wanted.extend([
             (Protocol::Tcp, own, api, "kube-apiserver"),
             (Protocol::Tcp, own, 2379, "etcd"),
-            (Protocol::Tcp, own, 2380, "etcd"),
+            (Protocol::Tcp, own, ETCD_PEER_PORT, "etcd"),
             (Protocol::Tcp, loopback, 2379, "etcd"),
             (Protocol::Tcp, loopback, 2381, "etcd"),
             (Protocol::Tcp, loopback, 10257, "kube-controller-manager"),

@@ -6,6 +6,7 @@ use khactl_errors::chain;
 use khactl_host::etcd::{CLIENT_PORT, campaign};
 use khactl_host::process::PeerSockets;
 use khactl_host::tls::Alpn;
+use khactl_model::ETCD_PEER_PORT;
 use khactl_model::automation::{Permit, kind};
 use khactl_model::component::ComponentName;
 use khactl_model::state::{EtcdStage, Host};
@@ -25,8 +26,6 @@ use crate::state::agent::Agent;
 use crate::state::etcd_client;
 use crate::state::member::Member;
 use crate::state::views::EtcdView;
-
-const ETCD_PEER_PORT: u16 = 2380;
 
 pub(crate) async fn run(agent: Arc<Agent>, member: Arc<Member>, traffic: Traffic) {
     let task = Task {

@@ -5,6 +5,7 @@
 //! This belongs to the automatic action `close-dead-connection`.
 
 use khactl_host::tcp_timeouts::TcpTimeouts;
+use khactl_model::ETCD_PEER_PORT;
 use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
@@ -13,7 +14,6 @@ use tokio::sync::watch;
 use crate::tasks::Tasks;
 use crate::time;
 
-const PEER_PORT: u16 = 2380;
 /// Ten of etcd's default election timeouts.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a new connection can be without the timeout.
@@ -58,7 +58,7 @@ async fn maintain(process: Process) -> Infallible {
 }
 
 async fn apply_repeatedly(pid: u32, start_ticks: u64) -> io::Result<Infallible> {
-    let mut timeouts = TcpTimeouts::open(pid, start_ticks, PEER_PORT, TIMEOUT)?;
+    let mut timeouts = TcpTimeouts::open(pid, start_ticks, ETCD_PEER_PORT, TIMEOUT)?;
     loop {
         timeouts = timeouts.apply().await?;
         time::tick(INTERVAL).await;

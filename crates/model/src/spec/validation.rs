@@ -11,7 +11,7 @@ use crate::nodes::overlay_range;
 /// Ports reserved for the agent, etcd and the other components.
 pub(super) const RESERVED_PORTS: [(u16, &str); 8] = [
     (2379, "etcd client traffic"),
-    (2380, "etcd peer traffic"),
+    (crate::ETCD_PEER_PORT, "etcd peer traffic"),
     (2381, "etcd health checks"),
     (9440, "agent metrics"),
     (9443, "the agents"),

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use crate::ETCD_PEER_PORT;
 use crate::component::ComponentName;
 use crate::restart::RestartId;
 
@@ -167,7 +168,10 @@ impl Host {
     }
 
     pub fn etcd_peer_url(&self) -> String {
-        format!("https://{}", std::net::SocketAddr::new(self.address, 2380))
+        format!(
+            "https://{}",
+            std::net::SocketAddr::new(self.address, ETCD_PEER_PORT)
+        )
     }
 
     pub fn etcd_client_url(&self) -> String {

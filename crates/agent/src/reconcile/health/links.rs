@@ -6,6 +6,7 @@
 use futures::future::join_all;
 use khactl_host::probe::{Probe, RepeatedProbe};
 use khactl_host::tls::Alpn;
+use khactl_model::ETCD_PEER_PORT;
 use khactl_model::state::{ClusterState, EtcdStage};
 use khactl_proto::v1::{self, peer_client::PeerClient};
 use khactl_sys::clock::monotonic;
@@ -31,7 +32,6 @@ const SMALL_AFTER: Duration = Duration::from_millis(300);
 const NEW_FAILURE_MS: std::ops::Range<u64> = 700..6_000;
 /// The largest jumbo frame.
 const PADDING_BYTES_MAX: u16 = 9_216;
-const ETCD_PEER_PORT: u16 = 2380;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Peer {
