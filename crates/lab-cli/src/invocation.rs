@@ -27,22 +27,15 @@ fn invocation_for(this: &Path, path: &OsStr) -> String {
     if is_this {
         NAME.to_owned()
     } else {
-        quoted(&this.to_string_lossy())
+        let path = this.to_string_lossy();
+        shlex::try_quote(&path)
+            .expect("a path has no NUL")
+            .into_owned()
     }
 }
 
 fn is_executable(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
-}
-
-/// Quotes the text as one shell word.
-fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);
-    if word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 #[cfg(test)]
@@ -61,7 +54,7 @@ mod tests {
     fn the_bare_name_is_used_only_if_path_resolves_it_to_this_binary() {
         let dir = tempfile::tempdir().unwrap();
         let directory = |name: &str| dir.path().join(name);
-        let this = binary(&directory("this"), 0o755);
+        let this = binary(&directory("this one"), 0o755);
         binary(&directory("other"), 0o755);
         binary(&directory("data"), 0o644);
         fs::create_dir(directory("linked")).unwrap();
@@ -71,17 +64,11 @@ mod tests {
                 std::env::join_paths(directories.iter().map(|name| directory(name))).unwrap();
             invocation_for(&this, &path)
         };
-        let full = this.to_str().unwrap();
+        let full = format!("'{}'", this.display());
         assert_eq!(with_path(&[]), full);
-        assert_eq!(with_path(&["empty", "this", "other"]), NAME);
+        assert_eq!(with_path(&["empty", "this one", "other"]), NAME);
         assert_eq!(with_path(&["data", "linked", "other"]), NAME);
-        assert_eq!(with_path(&["other", "this"]), full);
+        assert_eq!(with_path(&["other", "this one"]), full);
         assert_eq!(with_path(&["data"]), full);
-    }
-
-    #[test]
-    fn a_path_that_a_shell_would_split_is_quoted() {
-        assert_eq!(quoted("/opt/a-b_1.2/khactl"), "/opt/a-b_1.2/khactl");
-        assert_eq!(quoted("/my labs/it's"), r"'/my labs/it'\''s'");
     }
 }

@@ -3,7 +3,6 @@
 mod nodes;
 mod proxy;
 
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use khactl_bundle::{BundleError, Imported, MANIFEST, Manifest, Source, Store, host_arch};
@@ -374,19 +373,11 @@ spec:
 
 /// A double-quoted YAML scalar, which is a string whatever `text` contains.
 fn quoted(text: &str) -> String {
-    let mut scalar = String::from('"');
-    for character in text.chars() {
-        match character {
-            '"' | '\\' => scalar.extend(['\\', character]),
-            ' '..='~' => scalar.push(character),
-            _ => {
-                // Writing to a string cannot fail.
-                let _ = write!(scalar, "\\U{:08X}", u32::from(character));
-            }
-        }
-    }
-    scalar.push('"');
+    let scalar = serde_saphyr::to_string(&serde_saphyr::DoubleQuoted(text));
     scalar
+        .expect("every string can be written")
+        .trim_end()
+        .to_owned()
 }
 
 #[cfg(test)]

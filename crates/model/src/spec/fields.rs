@@ -505,19 +505,13 @@ fn unknown_field_advice(name: &str, known: &[&str]) -> String {
 
 /// The case-insensitive edit distance. Long input is truncated, because field names are short.
 fn distance(a: &str, b: &str) -> usize {
-    let a: Vec<char> = a.chars().take(64).map(|c| c.to_ascii_lowercase()).collect();
-    let b: Vec<char> = b.chars().take(64).map(|c| c.to_ascii_lowercase()).collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.iter().enumerate() {
-        let mut diagonal = i;
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(from != to);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
+    let short = |text: &str| {
+        text.chars()
+            .take(64)
+            .collect::<String>()
+            .to_ascii_lowercase()
+    };
+    strsim::levenshtein(&short(a), &short(b))
 }
 
 #[cfg(test)]
