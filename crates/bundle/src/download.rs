@@ -253,7 +253,8 @@ impl<'a> Downloads<'a> {
             done: begin,
             total,
         });
-        // Overwrite without truncating, so that a response that stops earlier than the last one loses no progress.
+        // Overwrite without truncating, so that a response that stops earlier than the last one
+        // loses no progress.
         let mut file = OpenOptions::new()
             .create(true)
             .write(true)
@@ -308,7 +309,8 @@ impl<'a> Downloads<'a> {
         Ok(())
     }
 
-    /// The host to which `url` redirects. A firewall must admit it too, and the client's errors do not name it.
+    /// The host to which `url` redirects. A firewall must admit it too, and the client's errors do
+    /// not name it.
     fn redirected_to(&self, url: &str) -> Option<String> {
         let response = self.get(url, HeaderMap::new(), Policy::none()).ok();
         let response = response.filter(|it| it.status().is_redirection())?;

@@ -36,7 +36,8 @@ impl Source {
             })?;
             (url, text)
         };
-        // Only a number is taken from the answer, because the result becomes part of paths and URLs.
+        // Only a number is taken from the answer, because the result becomes part of paths and
+        // URLs.
         text.trim()
             .strip_prefix(&format!("v1.{minor}."))
             .and_then(|patch| patch.parse::<u16>().ok())

@@ -1,6 +1,7 @@
-//! Reads, renews and clears the Lease of kube-controller-manager or kube-scheduler through the Kubernetes API, with the component's own
-//! certificate. The caller decides whether clearing is safe. A Lease that changed since it was read is never overwritten. Uses
-//! protobuf, as the components do, because some API servers reject a Lease in JSON.
+//! Reads, renews and clears the Lease of kube-controller-manager or kube-scheduler through the
+//! Kubernetes API, with the component's own certificate. The caller decides whether clearing is
+//! safe. A Lease that changed since it was read is never overwritten. Uses protobuf, as the
+//! components do, because some API servers reject a Lease in JSON.
 
 mod wire;
 
@@ -48,7 +49,8 @@ pub struct LeaseClient {
 }
 
 impl LeaseClient {
-    /// Creates a client for the component's Lease at the API server at `address`. `timeout` limits each call, including connecting.
+    /// Creates a client for the component's Lease at the API server at `address`. `timeout` limits
+    /// each call, including connecting.
     pub fn new(
         component: ComponentName,
         address: SocketAddr,
@@ -89,7 +91,8 @@ impl LeaseClient {
         }
     }
 
-    /// Clears the holder, as the component does on a graceful exit, unless the Lease changed since it was read.
+    /// Clears the holder, as the component does on a graceful exit, unless the Lease changed since
+    /// it was read.
     pub async fn clear(
         &mut self,
         read: &ReadLease,
@@ -109,7 +112,8 @@ impl LeaseClient {
         }
     }
 
-    /// Renews the Lease for its holder, which always changes its resource version. Returns false if it changed since it was read.
+    /// Renews the Lease for its holder, which always changes its resource version. Returns false if
+    /// it changed since it was read.
     pub async fn renew(&mut self, read: &ReadLease, wall_s: u64) -> Result<bool, HostError> {
         let body = wire::renewed(&read.raw, wall_s)
             .ok_or_else(|| self.failed("renewing", "it has no renewal time".to_owned()))?;

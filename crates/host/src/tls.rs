@@ -57,8 +57,9 @@ impl TlsMaterial {
     }
 }
 
-/// A configuration that accepts any server certificate. kube-controller-manager and kube-scheduler self-sign one at every start, and
-/// the CA of external API servers is unknown. Used by [`crate::probe::Probe::https_unverified`], whose callers do not trust the response.
+/// A configuration that accepts any server certificate. kube-controller-manager and kube-scheduler
+/// self-sign one at every start, and the CA of external API servers is unknown. Used by
+/// [`crate::probe::Probe::https_unverified`], whose callers do not trust the response.
 pub(crate) fn unverified() -> Result<Arc<ClientConfig>, HostError> {
     let mut config = khactl_tls::unverified().map_err(|error| HostError::Tls {
         purpose: "a loopback probe",

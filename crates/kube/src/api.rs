@@ -73,7 +73,8 @@ impl ApiError {
         }
     }
 
-    /// The cause for callers of any role. It omits the server's message, which a webhook or a policy may have written.
+    /// The cause for callers of any role. It omits the server's message, which a webhook or a
+    /// policy may have written.
     pub fn summary(&self) -> String {
         match self {
             Self::Rejected { code, .. } => {
@@ -180,7 +181,8 @@ impl Api {
         optional(self.read(path, METADATA).await)
     }
 
-    /// Like `find`, for a name from a field that the API does not validate. No object has an invalid name.
+    /// Like `find`, for a name from a field that the API does not validate. No object has an
+    /// invalid name.
     pub(crate) async fn find_named<T: DeserializeOwned>(
         &self,
         collection: &str,
@@ -192,7 +194,8 @@ impl Api {
         self.find(&format!("{collection}/{name}")).await
     }
 
-    /// Reads a collection page by page, keeping only the fields of `T`. An object with an unreadable field is listed without it.
+    /// Reads a collection page by page, keeping only the fields of `T`. An object with an
+    /// unreadable field is listed without it.
     pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, ApiError> {
         let (mut items, mut unreadable, mut next) = (Vec::new(), Vec::new(), String::new());
         loop {
@@ -219,7 +222,8 @@ impl Api {
         self.unreadable().insert(path.to_owned(), fields);
     }
 
-    /// For each collection that was read since the last call, a description of each object that had an unreadable field.
+    /// For each collection that was read since the last call, a description of each object that had
+    /// an unreadable field.
     pub fn take_unreadable(&self) -> BTreeMap<String, Vec<String>> {
         std::mem::take(&mut self.unreadable())
     }
@@ -237,14 +241,16 @@ impl Api {
             .map(drop)
     }
 
-    /// Creates a Lease as a dry run. That passes admission and reads through etcd's quorum, and stores nothing.
+    /// Creates a Lease as a dry run. That passes admission and reads through etcd's quorum, and
+    /// stores nothing.
     pub async fn try_write(&self) -> Result<(), ApiError> {
         let path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases?dryRun=All";
         let lease = serde_json::json!({"metadata": {"generateName": "khactl-write-check-"}});
         self.write(Method::POST, path, &lease).await
     }
 
-    /// The first few admission webhooks whose rules match [`Self::try_write`], each with its configuration. Selectors are ignored.
+    /// The first few admission webhooks whose rules match [`Self::try_write`], each with its
+    /// configuration. Selectors are ignored.
     pub async fn webhooks_of_writes(&self) -> Vec<String> {
         const NAMED_MAX: usize = 5;
         fn items(array: &Value) -> impl Iterator<Item = &Value> {
@@ -319,8 +325,9 @@ impl Api {
             .map(drop)
     }
 
-    /// Like `merge`. The API stores dates that it cannot parse again, such as one in the year 10000, and then rejects every patch that
-    /// leaves one in the object. This patch drops the parts in which a kubelet can put a date, and the API keeps their stored values.
+    /// Like `merge`. The API stores dates that it cannot parse again, such as one in the year
+    /// 10000, and then rejects every patch that leaves one in the object. This patch drops the
+    /// parts in which a kubelet can put a date, and the API keeps their stored values.
     pub(crate) async fn merge_node(&self, name: &str, mut changes: Value) -> Result<(), ApiError> {
         changes["status"] = Value::Null;
         changes["metadata"]["managedFields"] = Value::Null;
@@ -343,7 +350,8 @@ impl Api {
         self.send_apply(path, object, "force=true", METADATA).await
     }
 
-    /// Like `apply`, but fails with 409 and the fields to which other managers have given other values.
+    /// Like `apply`, but fails with 409 and the fields to which other managers have given other
+    /// values.
     pub(crate) async fn apply_unforced<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -469,7 +477,8 @@ pub(crate) fn is_name(text: &str) -> bool {
     text.starts_with(char::is_alphanumeric) && text.len() <= NAME_BYTES_MAX && escape(text) == text
 }
 
-/// The API server parses an apply patch as YAML, which rejects or folds some characters that JSON leaves unescaped.
+/// The API server parses an apply patch as YAML, which rejects or folds some characters that JSON
+/// leaves unescaped.
 fn yaml_safe_json(object: &Value) -> String {
     let special = |c: char| {
         matches!(

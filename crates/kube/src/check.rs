@@ -67,7 +67,8 @@ pub async fn write_and_watch(api: &Api, collection: &str) -> Result<(), ApiError
     }
 }
 
-/// Reads a container's log, or a Pod's answer through the proxy. The API server refuses a request that accepts only plain text.
+/// Reads a container's log, or a Pod's answer through the proxy. The API server refuses a request
+/// that accepts only plain text.
 pub async fn log(api: &Api, path: &str) -> Result<String, ApiError> {
     let headers = ["*/*", "application/json"];
     api.send_within(STREAM_TIMEOUT, Method::GET, path, headers, Vec::new())

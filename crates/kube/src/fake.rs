@@ -132,7 +132,10 @@ impl Server {
         match method {
             "GET" if path == "/readyz" => Ok(json!("ok")),
             "GET" if path == "/api/v1" || (path.starts_with("/apis/") && depth == 3) => {
-                let resources = KINDS.map(|(kind, namespaced)| json!({"name": format!("{}s", kind.to_lowercase()), "kind": kind, "namespaced": namespaced}));
+                let resources = KINDS.map(|(kind, namespaced)| {
+                    let name = format!("{}s", kind.to_lowercase());
+                    json!({"name": name, "kind": kind, "namespaced": namespaced})
+                });
                 Ok(json!({"resources": resources}))
             }
             "GET" => self.objects.get(path).cloned().ok_or_else(missing),

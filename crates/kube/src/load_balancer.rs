@@ -33,8 +33,9 @@ pub fn running_pods_path(node: &str) -> String {
     format!("/api/v1/pods?fieldSelector={}", escape(&selector))
 }
 
-/// Replaces `status.loadBalancer.ingress`, unless the Service has changed. Returns false if the API drops `ipMode`, and then leaves
-/// the Service without an address. A dry run finds that out, because kube-proxy would take over an address without that field.
+/// Replaces `status.loadBalancer.ingress`, unless the Service has changed. Returns false if the API
+/// drops `ipMode`, and then leaves the Service without an address. A dry run finds that out,
+/// because kube-proxy would take over an address without that field.
 pub async fn set_ingress(
     api: &Api,
     manager: &str,
@@ -46,7 +47,12 @@ pub async fn set_ingress(
         escape(service.namespace),
         escape(service.name)
     );
-    let body = |version: &str, ingress: &Value| json!({"metadata": {"resourceVersion": version}, "status": {"loadBalancer": {"ingress": ingress}}});
+    let body = |version: &str, ingress: &Value| {
+        json!({
+            "metadata": {"resourceVersion": version},
+            "status": {"loadBalancer": {"ingress": ingress}},
+        })
+    };
     let mut version = service.resource_version.to_owned();
     let is_wanted = ingress.as_array().is_some_and(|all| !all.is_empty());
     if is_wanted {
@@ -84,7 +90,13 @@ pub async fn warn(
         .to_string();
     let event = json!({
         "metadata": {"generateName": format!("{}-", service.name)},
-        "involvedObject": {"apiVersion": "v1", "kind": "Service", "namespace": service.namespace, "name": service.name, "uid": service.uid},
+        "involvedObject": {
+            "apiVersion": "v1",
+            "kind": "Service",
+            "namespace": service.namespace,
+            "name": service.name,
+            "uid": service.uid,
+        },
         "type": "Warning",
         "reason": reason,
         "message": message,
@@ -103,8 +115,8 @@ mod tests {
 
     use super::*;
 
-    /// Publishes an address to an API that keeps `ipMode` in the first `keeps` calls. Returns the result, and the `ipMode` of each
-    /// status that was stored.
+    /// Publishes an address to an API that keeps `ipMode` in the first `keeps` calls. Returns the
+    /// result, and the `ipMode` of each status that was stored.
     async fn publish(keeps: usize) -> (bool, Vec<&'static str>) {
         let log = Arc::new(Mutex::new((0, Vec::new())));
         let shared = Arc::clone(&log);

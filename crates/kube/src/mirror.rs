@@ -1,5 +1,5 @@
-//! Keeps a copy of a collection in memory, with a list and a watch. An object with an unreadable field keeps its last readable
-//! version, if it has one.
+//! Keeps a copy of a collection in memory, with a list and a watch. An object with an unreadable
+//! field keeps its last readable version, if it has one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,14 +48,15 @@ impl Mirror {
         }
     }
 
-    /// Updates `objects` until the watch ends, which takes at most about a minute. Call it again to continue. The receivers are notified
-    /// only if a field of `T` changes.
+    /// Updates `objects` until the watch ends, which takes at most about a minute. Call it again to
+    /// continue. The receivers are notified only if a field of `T` changes.
     pub async fn follow<T: DeserializeOwned + Clone + PartialEq>(
         &mut self,
         api: &Api,
         objects: &watch::Sender<Objects<T>>,
     ) -> Result<(), ApiError> {
-        // If the watch cannot begin, the next call lists: a restore may have replaced the history meanwhile.
+        // If the watch cannot begin, the next call lists: a restore may have replaced the history
+        // meanwhile.
         let version = match self.version.take() {
             Some(version) => version,
             None => self.list(api, objects).await?,
@@ -194,7 +195,13 @@ mod tests {
 
     #[tokio::test]
     async fn an_unreadable_object_keeps_its_last_version_and_holds_up_no_other() {
-        let widget = |name: &str, size: i32| json!({"kind": "Widget", "metadata": {"name": name}, "size": size});
+        let widget = |name: &str, size: i32| {
+            json!({
+                "kind": "Widget",
+                "metadata": {"name": name},
+                "size": size,
+            })
+        };
         let (objects, mut mirror) = (
             watch::Sender::<Objects<Widget>>::new(None),
             Mirror::new("/widgets"),

@@ -1,9 +1,11 @@
-//! A time in a Kubernetes object. The API accepts years that `jiff` cannot represent, and anyone who writes an object can choose them.
+//! A time in a Kubernetes object. The API accepts years that `jiff` cannot represent, and anyone
+//! who writes an object can choose them.
 
 use jiff::Timestamp;
 use serde::Deserialize;
 
-/// Seconds since the Unix epoch. A time beyond the range of [`Timestamp`] counts as that range's end.
+/// Seconds since the Unix epoch. A time beyond the range of [`Timestamp`] counts as that range's
+/// end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) struct Time(pub(crate) i64);

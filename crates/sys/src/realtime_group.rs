@@ -1,5 +1,5 @@
-//! The real-time budget of the calling thread's cgroup. With real-time group scheduling, a cgroup v1 cpu group has no budget by
-//! default, so the kernel denies real-time priority even to root.
+//! The real-time budget of the calling thread's cgroup. With real-time group scheduling, a cgroup
+//! v1 cpu group has no budget by default, so the kernel denies real-time priority even to root.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,8 +11,8 @@ const BUDGET_US: u32 = 50_000;
 
 const FILE: &str = "cpu.rt_runtime_us";
 
-/// Gives the thread's group a budget, and those above it if they have none; does nothing where there are no such groups.
-/// Fails with the kernel's reason if one of them may not be given any.
+/// Gives the thread's group a budget, and those above it if they have none; does nothing where
+/// there are no such groups. Fails with the kernel's reason if one of them may not be given any.
 pub(crate) fn grant() -> io::Result<()> {
     // In cgroup v1, each thread can be in a different group.
     let groups = std::fs::read_to_string("/proc/thread-self/cgroup")?;
@@ -27,12 +27,14 @@ pub(crate) fn grant() -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the cpu controller belongs to cgroup v1. The groups of cgroup v2 have no real-time budgets.
+/// Whether the cpu controller belongs to cgroup v1. The groups of cgroup v2 have no real-time
+/// budgets.
 pub(crate) fn has_budgets() -> bool {
     mounts::read().is_ok_and(|all| all.iter().any(|mount| mount.has_controller("cpu")))
 }
 
-/// The directories of the thread's cgroup v1 cpu group and its ancestors, top down, without the root.
+/// The directories of the thread's cgroup v1 cpu group and its ancestors, top down, without the
+/// root.
 fn group_and_ancestors(mounts: &[Mount], cgroup: &str) -> Vec<PathBuf> {
     let Some(cpu) = mounts.iter().find(|mount| mount.has_controller("cpu")) else {
         return Vec::new();

@@ -1,13 +1,14 @@
 //! Removal of a directory tree that stays on the tree's own mount.
 //!
-//! Mounts are read from the kernel's table. Device numbers would miss a bind mount of the same file system, and `stat` blocks
-//! on a network share whose server is down.
+//! Mounts are read from the kernel's table. Device numbers would miss a bind mount of the same file
+//! system, and `stat` blocks on a network share whose server is down.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The mount points at or below `path`, spelled with `path` as their prefix. A symbolic link at `path` is not followed.
+/// The mount points at or below `path`, spelled with `path` as their prefix. A symbolic link at
+/// `path` is not followed.
 pub fn mounts_within(path: &Path) -> io::Result<Vec<PathBuf>> {
     let path = std::path::absolute(path)?;
     let resolved = match (path.parent(), path.file_name()) {

@@ -1,4 +1,5 @@
-//! Opens HTTP/1.1 client connections. Timeouts, reuse and certificate verification are up to the caller.
+//! Opens HTTP/1.1 client connections. Timeouts, reuse and certificate verification are up to the
+//! caller.
 
 use std::error::Error;
 use std::io;
@@ -95,7 +96,8 @@ where
         Self::handshake(stream).await
     }
 
-    /// Runs the driver in a task, which exits when the connection closes or the returned set is dropped.
+    /// Runs the driver in a task, which exits when the connection closes or the returned set is
+    /// dropped.
     pub fn spawn(self) -> (SendRequest<B>, JoinSet<()>) {
         let Self { sender, driver } = self;
         let mut task = JoinSet::new();
