@@ -88,7 +88,7 @@ fn only_a_cluster_without_redundancy_can_accept_an_interruption() {
         |cluster| cluster.silent = [3].into(),
         |cluster| cluster.exit("cp3", Etcd, 1),
         |cluster| cluster.set_maintenance("cp3", true),
-        |cluster| cluster.released_agents = [1].into(),
+        |cluster| cluster.unable_to_reboot = [1].into(),
     ];
     for fault in faults {
         let mut cluster = FakeCluster::of(3);

@@ -66,8 +66,8 @@ pub(crate) struct FakeCluster {
     pub(crate) leader_id: u64,
     /// Ids of hosts that do not report.
     pub(crate) silent: BTreeSet<u64>,
-    /// Ids of hosts whose reports lack what khactl 0.2.0 did not send.
-    pub(crate) released_agents: BTreeSet<u64>,
+    /// Ids of hosts that have no command to reboot with.
+    pub(crate) unable_to_reboot: BTreeSet<u64>,
     /// The feature level that a host reports, where it is not the highest.
     pub(crate) reported_levels: BTreeMap<u64, u32>,
     pub(crate) etcd: Vec<EtcdMemberFact>,
@@ -168,7 +168,7 @@ impl FakeCluster {
             nodes: FakeNodes::default(),
             leader_id: 1,
             silent: BTreeSet::new(),
-            released_agents: BTreeSet::new(),
+            unable_to_reboot: BTreeSet::new(),
             reported_levels: BTreeMap::new(),
             etcd: Vec::new(),
             quarantined: BTreeMap::new(),
@@ -420,9 +420,7 @@ impl FakeCluster {
             let hash = if self.runs(&host.name, ComponentName::Etcd) {
                 under_alarm.map(|hash| hash.2).or(own).unwrap_or(0)
             } else {
-                startup_hash(&self.facts[&host.name])
-                    .filter(|_| !self.released_agents.contains(&host.id))?
-                    .2
+                startup_hash(&self.facts[&host.name])?.2
             };
             (!self.silent.contains(&host.id) || self.quarantined.contains_key(&host.id))
                 .then_some((host.id, hash))
@@ -624,7 +622,8 @@ impl FakeCluster {
 
     pub(crate) fn report(&self, host: &Host, plan: &HostPlan) -> HostReport {
         let facts = &self.facts[&host.name];
-        let is_released = self.released_agents.contains(&host.id);
+        let reported = self.reported_levels.get(&host.id).copied();
+        let feature_level = reported.unwrap_or(SUPPORTED_LEVEL);
         let certificates =
             (*status(plan, "pki") != Status::Ready).then(|| "no certificates".to_owned());
         let components = plan.components.iter().filter_map(|(name, status)| {
@@ -648,7 +647,7 @@ impl FakeCluster {
             etcd: self.health_of(host),
             defragmented: facts.defragmented.clone(),
             host_id: host.id,
-            version: if is_released { "0.2.0" } else { "0.3.0" }.to_owned(),
+            version: format!("0.{}.0", feature_level.min(SUPPORTED_LEVEL) + 1),
             machine: String::new(),
             components: components.collect(),
             vip: facts.vip.clone(),
@@ -657,13 +656,10 @@ impl FakeCluster {
             arguments: self.state.arguments_of(host.id).unwrap_or(0),
             unready: false,
             full: false,
-            feature_level: *self
-                .reported_levels
-                .get(&host.id)
-                .unwrap_or(&SUPPORTED_LEVEL),
+            feature_level,
             boot_id: self.nodes.boot_id(&host.name),
             reboot_required: self.nodes.reboot_required.contains(&host.name),
-            can_reboot: !is_released,
+            can_reboot: !self.unable_to_reboot.contains(&host.id),
             restarts: host.restarts.clone(),
             keys_revision: if plan.effects.is_empty() {
                 self.state.keys.revision
@@ -681,12 +677,8 @@ impl FakeCluster {
                 khactl_plan::operation::CERTIFICATES.to_owned(),
                 certificates,
             )]),
-            etcd_startup_hash: startup_hash(facts).filter(|_| !is_released),
-            outdated: if is_released {
-                Vec::new()
-            } else {
-                plan.outdated.clone()
-            },
+            etcd_startup_hash: startup_hash(facts),
+            outdated: plan.outdated.clone(),
             ..HostReport::default()
         }
     }

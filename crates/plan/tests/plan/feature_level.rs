@@ -44,6 +44,7 @@ fn starts(cluster: &FakeCluster, name: ComponentName) -> [Option<u32>; 3] {
 fn every_older_level_is_raised_to_the_base_level_and_no_further() {
     for level in 0..=SUPPORTED_LEVEL {
         let mut cluster = FakeCluster::at_level(level, 3);
+        cluster.reported_levels = [(3, BASE_LEVEL)].into();
         rounds(&mut cluster, 5);
         assert_eq!(cluster.state.feature_level, level.max(BASE_LEVEL));
         assert!(cluster.starts.is_empty(), "level {level}");
@@ -78,7 +79,7 @@ fn a_member_whose_level_is_too_low_or_unknown_holds_back_the_raise_and_the_resta
         assert!(cluster.starts.is_empty());
 
         cluster.silent.clear();
-        cluster.reported_levels = [(2, u32::MAX), (3, BASE_LEVEL)].into();
+        cluster.reported_levels = [(2, u32::MAX)].into();
         restart_in_turn(&mut cluster);
         assert_eq!(cluster.starts.len(), 6, "{:?}", cluster.starts);
         for name in [Etcd, KubeApiserver] {

@@ -75,7 +75,7 @@ pub(super) enum Fault {
     RollBackDisk,
     FillDisk,
     BreakApiServer,
-    /// The agent reports as khactl 0.2.0 does.
+    /// The agent reports as khactl 0.7.0 does.
     Downgrade,
 }
 
@@ -302,16 +302,16 @@ impl Fault {
     fn apply(self, world: &mut World, host: u64) {
         let may_be_lost = world.tolerates_loss();
         let (cluster, data) = (&mut world.cluster, &mut world.data);
-        let is_old = cluster.released_agents.contains(&host);
         match self {
             Self::PowerOff if may_be_lost => {
                 world.stop_processes(host);
                 world.lose_agent(host);
             }
-            // Only a newer agent reports a turn that it has missed: see "Known limitations" in docs/operating/operations.md.
-            Self::StopAgent if may_be_lost && !is_old => world.lose_agent(host),
+            Self::StopAgent if may_be_lost => world.lose_agent(host),
             Self::Downgrade if may_be_lost && cluster.plan(name(host)).outdated.is_empty() => {
-                cluster.released_agents.insert(host);
+                cluster
+                    .reported_levels
+                    .insert(host, khactl_model::state::BASE_LEVEL);
             }
             Self::Reboot => world.stop_processes(host),
             Self::Elect

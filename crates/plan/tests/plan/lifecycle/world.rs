@@ -113,7 +113,7 @@ impl World {
         self.cluster.nodes.budget_blocks = false;
         self.cluster.state.nodes.maintenance.clear();
         self.cluster.etcd_health.clear();
-        self.cluster.released_agents.clear();
+        self.cluster.reported_levels.clear();
         (
             self.broken_api_server,
             self.target.hangs,
