@@ -24,9 +24,8 @@ pub struct Addon {
     pub(super) objects: fn(&Draft<'_>) -> Option<Vec<Value>>,
     /// An image that only the add-on's own Pods start.
     pub(super) helper_image: fn(&ClusterSpec) -> Option<String>,
-    /// A second set, which has the object of `gated_object` only with [`Scope::Full`].
-    pub gated_set: Option<&'static str>,
-    pub(super) gated_object: fn() -> Option<Value>,
+    /// The name of a second set, and the object that it has only with [`Scope::Full`].
+    pub(super) gated: Option<GatedSet>,
     /// Whether its objects depend on [`Inputs::nodes`].
     pub counts_nodes: bool,
     pub observer: Option<Observer>,
@@ -37,6 +36,7 @@ pub struct Addon {
     pub(super) note_when_removed: Option<&'static str>,
 }
 
+type GatedSet = (&'static str, fn() -> Value);
 type Answer<'a, T> = BoxFuture<'a, Result<T, ApiError>>;
 
 /// Decides from the cluster's objects how much of the add-on is installed. It also runs while the
@@ -142,8 +142,7 @@ impl Addon {
         image: |_, _| None,
         objects: |_| None,
         helper_image: |_| None,
-        gated_set: None,
-        gated_object: || None,
+        gated: None,
         counts_nodes: false,
         observer: None,
         health: None,
@@ -160,9 +159,10 @@ impl Addon {
     /// The name and the objects of each of its sets, in the order in which to store them.
     pub fn sets(&self, inputs: Inputs<'_>) -> Vec<(&'static str, Vec<Value>)> {
         let objects = self.draft(inputs).and_then(|draft| (self.objects)(&draft));
-        let gated = (self.gated_object)();
-        let gated = gated.filter(|_| objects.is_some() && inputs.scope == Scope::Full);
-        let gated = self.gated_set.map(|name| (name, Vec::from_iter(gated)));
+        let is_full = objects.is_some() && inputs.scope == Scope::Full;
+        let gated = self
+            .gated
+            .map(|(name, object)| (name, Vec::from_iter(is_full.then(object))));
         let own = (self.set, objects.unwrap_or_default());
         gated.into_iter().chain([own]).collect()
     }

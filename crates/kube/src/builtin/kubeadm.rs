@@ -7,13 +7,14 @@ use khactl_model::releases::Minor;
 use khactl_model::spec::{ClusterSpec, KubernetesVersion};
 use serde_json::{Value, json};
 
-use super::objects::{RBAC, SYSTEM, binding, config_map, group, merge, readers, role, rule, yaml};
+use super::objects::{RBAC, SYSTEM, binding, config_map, grant, group, merge, readers, rule, yaml};
 use crate::token::GROUP;
 
 /// The name of the set. The first worker token creates it.
 pub const KUBEADM: &str = "khactl-kubeadm";
 /// The name of the Role and the RoleBinding that let anonymous users read `cluster-info`.
 pub const ANONYMOUS_RULE: &str = "kubeadm:bootstrap-signer-clusterinfo";
+const PUBLIC: &str = "kube-public";
 const CSR_ROLES: &str = "system:certificates.k8s.io:certificatesigningrequests";
 
 /// The objects of [`KUBEADM`]. `ca_pem` is the certificate of the Kubernetes CA.
@@ -31,53 +32,28 @@ pub fn kubeadm_objects(spec: &ClusterSpec, ca_pem: &str) -> Vec<Value> {
     let both = [group(GROUP), group("system:nodes")];
     let anonymous = [json!({"apiGroup": RBAC, "kind": "User", "name": "system:anonymous"})];
     let get_nodes = [rule("", &["nodes"], &["get"])];
+    let info = json!({"kubeconfig": cluster_info(spec, ca_pem)});
     let mut objects = vec![
-        config_map(
-            "kube-public",
-            "cluster-info",
-            &json!({"kubeconfig": cluster_info(spec, ca_pem)}),
-        ),
+        config_map(PUBLIC, "cluster-info", &info),
         configuration(spec, version),
         config_map(SYSTEM, &kubelet_name, &json!({"kubelet": kubelet(spec)})),
-        role("", "kubeadm:get-nodes", &get_nodes),
-        binding("", "kubeadm:get-nodes", "kubeadm:get-nodes", &joining),
-        binding(
-            "",
-            "kubeadm:kubelet-bootstrap",
-            "system:node-bootstrapper",
-            &joining,
-        ),
-        binding(
-            "",
-            "kubeadm:node-autoapprove-bootstrap",
-            &format!("{CSR_ROLES}:nodeclient"),
-            &joining,
-        ),
-        binding(
-            "",
-            "kubeadm:node-autoapprove-certificate-rotation",
-            &format!("{CSR_ROLES}:selfnodeclient"),
-            &nodes,
-        ),
     ];
-    objects.extend(readers(
-        "kube-public",
-        ANONYMOUS_RULE,
-        "cluster-info",
-        &anonymous,
-    ));
-    objects.extend(readers(
-        SYSTEM,
-        "kubeadm:nodes-kubeadm-config",
-        "kubeadm-config",
-        &both,
-    ));
-    objects.extend(readers(
-        SYSTEM,
-        &format!("kubeadm:{kubelet_name}"),
-        &kubelet_name,
-        &both,
-    ));
+    objects.extend(grant("", "kubeadm:get-nodes", &get_nodes, &joining));
+    let [first, renewed] = ["nodeclient", "selfnodeclient"].map(|it| format!("{CSR_ROLES}:{it}"));
+    for (name, role, to) in [
+        ("kubelet-bootstrap", "system:node-bootstrapper", &joining),
+        ("node-autoapprove-bootstrap", &first, &joining),
+        ("node-autoapprove-certificate-rotation", &renewed, &nodes),
+    ] {
+        objects.push(binding("", &format!("kubeadm:{name}"), role, to));
+    }
+    objects.extend(readers(PUBLIC, ANONYMOUS_RULE, "cluster-info", &anonymous));
+    for (name, read) in [
+        ("nodes-kubeadm-config", "kubeadm-config"),
+        (&kubelet_name, &kubelet_name),
+    ] {
+        objects.extend(readers(SYSTEM, &format!("kubeadm:{name}"), read, &both));
+    }
     objects
 }
 

@@ -102,7 +102,8 @@ fn helper_image(spec: &ClusterSpec) -> Option<String> {
 /// The provisioner reads it from the API when it starts. A helper Pod runs one of the scripts on
 /// the volume's node.
 fn config(image: &str) -> Value {
-    let paths = json!({"nodePathMap": [{"node": "DEFAULT_PATH_FOR_NON_LISTED_NODES", "paths": [trash::VOLUMES]}]});
+    let all = json!({"node": "DEFAULT_PATH_FOR_NON_LISTED_NODES", "paths": [trash::VOLUMES]});
+    let paths = json!({"nodePathMap": [all]});
     // The provisioner reads the log of the container with this name. SELinux gives a volume's files
     // the categories of their Pod, so a confined helper could not delete them.
     let helper = json!({"spec": {

@@ -23,8 +23,7 @@ pub(super) static ADDON: Addon = Addon {
     set: METRICS_SERVER,
     image,
     objects,
-    gated_set: Some(METRICS_API),
-    gated_object: || Some(api_service()),
+    gated: Some((METRICS_API, api_service)),
     counts_nodes: true,
     observer: Some(Observer {
         task: "read the state of metrics-server",

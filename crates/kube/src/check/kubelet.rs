@@ -31,7 +31,7 @@ pub async fn shell(session: &Session, pod: &Pod, script: &str) -> Result<String,
         .map_err(|error| fault(pod, &chain(&error)))
 }
 
-/// Reads WebSocket frames up to the exit status. Kubernetes neither masks nor fragments its messages.
+/// Reads WebSocket frames up to the exit status. Kubernetes neither masks nor fragments them.
 async fn read_output(stream: impl AsyncRead + Unpin) -> io::Result<String> {
     let mut stream = stream.take(STREAM_BYTES_MAX);
     let mut output = Vec::new();

@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures::future::join_all;
 use khactl_errors::codes;
 use serde_json::{Value, json};
 
-use super::{Fault, Session, items, name_of, retry};
+use super::{Fault, Outcome, Session, items, name_of, retry};
 use crate::check;
 
 /// The name of the container, and the value of the Pods' label `app`.
@@ -69,7 +70,7 @@ pub async fn last_event(session: &Session, name: &str) -> Option<String> {
     Some(format!("its last event is \"{message}\""))
 }
 
-/// The addresses of a Pod with this status, or why it will not run; `None` while it may still start.
+/// The addresses of a Pod with this status, or why it will not run; `None` while it may start.
 fn verdict(node: &str, status: &Value) -> Option<Result<Vec<IpAddr>, Fault>> {
     let container = items(&status["containerStatuses"]).find(|it| it["name"] == APP);
     if status["phase"] == "Failed" || status["phase"] == "Succeeded" {
@@ -119,7 +120,8 @@ fn manifest(name: &str, nodes: &[&str], image: &str, lifetime: Duration) -> Valu
         "readinessProbe": {"tcpSocket": {"port": PORT}, "periodSeconds": 1, "timeoutSeconds": 5},
         "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
     });
-    let term = |node: &&str| json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+    let field = |node| json!({"key": "metadata.name", "operator": "In", "values": [node]});
+    let term = |node| json!({"matchFields": [field(node)]});
     let required = json!({"nodeSelectorTerms": nodes.iter().map(term).collect::<Vec<_>>()});
     let affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": required});
     json!({
@@ -138,6 +140,18 @@ fn manifest(name: &str, nodes: &[&str], image: &str, lifetime: Duration) -> Valu
             "terminationGracePeriodSeconds": 1,
         },
     })
+}
+
+/// Repeats a trial for each Pod until it passes. `success` is completed by the Pods' nodes.
+pub async fn try_each<'a, F: Future<Output = Result<(), Fault>>>(
+    session: &'a Session,
+    pods: &'a [Pod],
+    success: &str,
+    trial: impl Fn(&'a Session, &'a Pod) -> F + Copy,
+) -> Outcome {
+    let repeat = |pod| retry(session.timeout, move || trial(session, pod));
+    let trials = join_all(pods.iter().map(repeat)).await;
+    Outcome::of(trials, format!("{success} on {}", nodes_of(pods)))
 }
 
 /// The Pods' nodes, for a message.
@@ -168,7 +182,10 @@ mod tests {
     #[test]
     fn a_pod_is_awaited_only_while_it_may_start() {
         let of = |status: Value| verdict("n1", &status).map(|it| it.err().map(|it| it.code));
-        let waiting = |reason: &str| json!({"containerStatuses": [{"name": APP, "state": {"waiting": {"reason": reason}}}]});
+        let waiting = |reason: &str| {
+            let state = json!({"waiting": {"reason": reason}});
+            json!({"containerStatuses": [{"name": APP, "state": state}]})
+        };
         assert_eq!(of(json!({"phase": "Pending"})), None);
         assert_eq!(of(waiting("ContainerCreating")), None);
         assert_eq!(of(waiting("ErrImagePull")), Some(Some("KHA4812")));

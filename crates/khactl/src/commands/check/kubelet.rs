@@ -2,15 +2,11 @@
 
 use futures::future::join_all;
 use khactl_kube::check::kubelet::{fault, refused};
-use khactl_kube::check::pods::{APP, nodes_of};
+use khactl_kube::check::pods::{APP, nodes_of, try_each};
 use khactl_kube::check::{self, Fault, Outcome, Pod, Session, retry, shell};
 
 pub(super) async fn logs(session: &Session, pods: &[Pod]) -> Outcome {
-    let trials = pods
-        .iter()
-        .map(|pod| retry(session.timeout, move || read_log(session, pod)));
-    let detail = format!("logs can be read on {}", nodes_of(pods));
-    Outcome::of(join_all(trials).await, detail)
+    try_each(session, pods, "logs can be read", read_log).await
 }
 
 async fn read_log(session: &Session, pod: &Pod) -> Result<(), Fault> {

@@ -4,7 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use futures::future::join_all;
 use khactl_errors::codes;
-use khactl_kube::check::pods::{APP, GET, LARGE_BYTES, PORT, cluster_ip, nodes_of, service_fault};
+use khactl_kube::check::pods::{
+    APP, GET, LARGE_BYTES, PORT, cluster_ip, nodes_of, service_fault, try_each,
+};
 use khactl_kube::check::{Fault, Outcome, Pod, Session, retry, shell};
 use serde_json::json;
 
@@ -71,15 +73,13 @@ fn diagnose_transfer(from: &str, to: &Pod, output: &str) -> Result<(), Fault> {
 }
 
 pub(super) async fn service(session: &Session, clients: &[Pod], pods: &[Pod]) -> Outcome {
-    let object = json!({"metadata": {"name": APP}, "spec": {"selector": {"app": APP}, "ports": [{"port": PORT}]}});
+    let spec = json!({"selector": {"app": APP}, "ports": [{"port": PORT}]});
+    let object = json!({"metadata": {"name": APP}, "spec": spec});
     if let Err(error) = session.create("services", &object).await {
         return service_fault(format!("the Service cannot be created: {error}")).into();
     }
-    let trials = clients
-        .iter()
-        .map(|from| retry(session.timeout, move || call_service(session, from, pods)));
-    let detail = format!("a cluster IP answers on {}", nodes_of(clients));
-    Outcome::of(join_all(trials).await, detail)
+    let call = |session, from| call_service(session, from, pods);
+    try_each(session, clients, "a cluster IP answers", call).await
 }
 
 /// Every request must be answered, and one of them from another node if there is one.

@@ -1,11 +1,10 @@
 //! The Pods resolve a Service's name.
 
-use futures::future::join_all;
 use khactl_errors::codes;
 
 use super::ADDON;
-use crate::check::pods::{APP, cluster_ip, nodes_of};
-use crate::check::{Fault, Outcome, Pod, Session, retry, shell};
+use crate::check::pods::{APP, cluster_ip, try_each};
+use crate::check::{Fault, Outcome, Pod, Session, shell};
 
 const DNS_SERVICE: &str = "/api/v1/namespaces/kube-system/services/kube-dns";
 
@@ -14,11 +13,7 @@ pub(super) async fn dns(session: &Session, clients: &[Pod]) -> Outcome {
     if !session.has(&ADDON) && session.lacks(DNS_SERVICE).await {
         return Outcome::skipped("the cluster has no Service kube-dns");
     }
-    let trials = clients
-        .iter()
-        .map(|from| retry(session.timeout, move || resolve(session, from)));
-    let detail = format!("a Service's name resolves on {}", nodes_of(clients));
-    Outcome::of(join_all(trials).await, detail)
+    try_each(session, clients, "a Service's name resolves", resolve).await
 }
 
 async fn resolve(session: &Session, from: &Pod) -> Result<(), Fault> {

@@ -1,11 +1,10 @@
 //! The metrics API, which `kubectl top` and autoscalers read.
 
-use futures::future::join_all;
 use khactl_errors::codes;
 
 use super::ADDON;
-use crate::check::pods::nodes_of;
-use crate::check::{Fault, Outcome, Pod, Session, retry};
+use crate::check::pods::try_each;
+use crate::check::{Fault, Outcome, Pod, Session};
 
 const REGISTRATION: &str = "/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.metrics.k8s.io";
 
@@ -13,14 +12,11 @@ pub(super) async fn metrics(session: &Session, pods: &[Pod]) -> Outcome {
     if !session.has(&ADDON) && session.lacks(REGISTRATION).await {
         return Outcome::skipped("the metrics API is not enabled");
     }
-    let trials = pods
-        .iter()
-        .map(|pod| retry(session.timeout, move || read(session, &pod.node)));
-    let detail = format!("the metrics API reports on {}", nodes_of(pods));
-    Outcome::of(join_all(trials).await, detail)
+    try_each(session, pods, "the metrics API reports", read).await
 }
 
-async fn read(session: &Session, node: &str) -> Result<(), Fault> {
+async fn read(session: &Session, pod: &Pod) -> Result<(), Fault> {
+    let node = &pod.node;
     let path = format!("/apis/metrics.k8s.io/v1beta1/nodes/{node}");
     session.api.get(&path).await.map(drop).map_err(|error| {
         Fault::new(
