@@ -34,13 +34,9 @@ pub fn is_required() -> bool {
 
 /// Returns once the reboot has been requested. The error is for the host's report, and does not name the host.
 pub async fn reboot() -> Result<(), Problem> {
-    run(&command()).await.map_err(|error| Problem {
-        code: codes::REBOOT_COMMAND_FAILED.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: format!("its reboot command {error}"),
-        advice: "fix that cause on the host, where `systemd-inhibit --list` shows what blocks a reboot; or run `khactl operation abort`"
-            .to_owned(),
+    run(&command()).await.map_err(|error| {
+        let text = format!("its reboot command {error}");
+        Problem::new(codes::REBOOT_COMMAND_FAILED, text)
     })
 }
 

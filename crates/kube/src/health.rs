@@ -100,16 +100,6 @@ async fn connect(address: SocketAddr) -> Result<(), String> {
     }
 }
 
-pub(crate) fn problem(code: &str, host: &str, text: String, advice: String) -> Problem {
-    Problem {
-        code: code.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text,
-        advice,
-    }
-}
-
 /// The API accepts any text as a reason, so only Kubernetes' own values are shown to readers.
 fn known_reason(known: &[&'static str], reason: &str) -> Option<&'static str> {
     known.iter().copied().find(|known| *known == reason)
@@ -124,16 +114,15 @@ fn unavailable(service: &Value) -> Option<Problem> {
     let reason = failed["reason"].as_str().unwrap_or_default();
     let reason = known_reason(&UNAVAILABLE_REASONS, reason).unwrap_or("unknown reason");
     let text = format!(
-        "the APIService {name} is unavailable ({reason}): discovery is incomplete, and deleted namespaces stay Terminating"
+        "the APIService {name} is unavailable ({reason}): discovery is incomplete, and deleted \
+         namespaces stay Terminating"
     );
-    let advice = format!(
-        "check the Pods behind the Service {}, and that every control-plane host reaches the pod network; if it is no longer needed: `kubectl delete apiservice {name}`",
-        backend.service()
-    );
-    Some(Problem {
-        subject: format!("APIService {name}"),
-        ..problem(codes::API_SERVICE_UNAVAILABLE, "", text, advice)
-    })
+    Some(
+        Problem::new(codes::API_SERVICE_UNAVAILABLE, text)
+            .about(format!("APIService {name}"))
+            .fact("SERVICE", backend.service())
+            .fact("API_SERVICE", name),
+    )
 }
 
 fn without_endpoint(backend: &Backend) -> Problem {
@@ -142,14 +131,9 @@ fn without_endpoint(backend: &Backend) -> Problem {
         backend.user,
         backend.service()
     );
-    let advice = format!(
-        "start its Pods (`kubectl -n {} get pods`), or delete the webhook configuration",
-        backend.namespace
-    );
-    Problem {
-        subject: format!("Service {} of {}", backend.service(), backend.user),
-        ..problem(codes::WEBHOOK_WITHOUT_ENDPOINT, "", text, advice)
-    }
+    Problem::new(codes::WEBHOOK_WITHOUT_ENDPOINT, text)
+        .about(format!("Service {} of {}", backend.service(), backend.user))
+        .fact("NAMESPACE", &backend.namespace)
 }
 
 fn unreachable(host: &str, backend: &Backend, address: SocketAddr, why: &str) -> Problem {
@@ -158,13 +142,9 @@ fn unreachable(host: &str, backend: &Backend, address: SocketAddr, why: &str) ->
         "its API server cannot reach the Service {service} at {address}, which {} needs: {why}",
         backend.user
     );
-    let advice = format!(
-        "with spec.nodes, check the node problems of {host}, kube-proxy, and that no NetworkPolicy or firewall blocks the pod network (8472/udp for the built-in one). Otherwise make {host} a node: run the command from `khactl token create --role worker` there with `--node-name {host}`, and with the kubelet's --node-ip and --register-with-taints=node-role.kubernetes.io/control-plane:NoSchedule set. If it is one, check kube-proxy and the network plug-in there. docs/getting-started/workers.md has an alternative"
-    );
-    Problem {
-        subject: format!("Service {service}:{}", backend.port),
-        ..problem(codes::SERVICE_UNREACHABLE, host, text, advice)
-    }
+    Problem::new(codes::SERVICE_UNREACHABLE, text)
+        .on(host)
+        .about(format!("Service {service}:{}", backend.port))
 }
 
 #[cfg(test)]

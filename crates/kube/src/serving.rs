@@ -139,17 +139,13 @@ async fn approve(api: &Api, request: &Value) -> Result<(), ApiError> {
 }
 
 fn problem(node: &str, request: &str, why: &str) -> Problem {
-    Problem {
-        code: codes::SERVING_CERTIFICATE_NOT_APPROVED.to_owned(),
-        host: String::new(),
-        subject: format!("Node {node}"),
-        text: format!(
-            "the serving certificate of node {node} is not approved, so `kubectl logs` and `exec` may fail there: {why}"
-        ),
-        advice: format!(
-            "correct the kubelet's --node-ip or node name, or spec.servingCertificates, or delete a stale Node; if you trust the request: `kubectl certificate approve {request}`"
-        ),
-    }
+    let text = format!(
+        "the serving certificate of node {node} is not approved, so `kubectl logs` and `exec` may \
+         fail there: {why}"
+    );
+    Problem::new(codes::SERVING_CERTIFICATE_NOT_APPROVED, text)
+        .about(format!("Node {node}"))
+        .fact("REQUEST", request)
 }
 
 #[cfg(test)]

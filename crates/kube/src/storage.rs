@@ -70,13 +70,12 @@ pub async fn advisories(
     let pending = claims.iter().filter_map(|claim| {
         let cause = unserved(claim, &classes)?;
         let subject = format!("PersistentVolumeClaim {}", full_name(&claim["metadata"]));
-        Some(Problem {
-            code: codes::CLAIM_WITHOUT_CLASS.to_owned(),
-            host: String::new(),
-            text: format!("the {subject} is Pending: {cause}"),
-            subject,
-            advice: advice.clone(),
-        })
+        let text = format!("the {subject} is Pending: {cause}");
+        Some(
+            Problem::new(codes::CLAIM_WITHOUT_CLASS, text)
+                .about(subject)
+                .with_advice(&advice),
+        )
     });
     Ok(pending
         .take(SHOWN_MAX)
@@ -162,16 +161,9 @@ fn stranded(volumes: &[Value], nodes: &[Node]) -> Vec<Problem> {
             claims.push(format!("and {more} more"));
         }
         let claims = claims.join(", ");
-        let advice = "bring the node back under its name; to give up the data, delete the claims and their Pods";
-        advisories.push(Problem {
-            code: codes::VOLUMES_STRANDED.to_owned(),
-            host: String::new(),
-            subject: format!("Node {host}"),
-            text: format!(
-                "{host} is fenced or removed, and has the volumes of these claims: {claims}"
-            ),
-            advice: advice.to_owned(),
-        });
+        let text =
+            format!("{host} is fenced or removed, and has the volumes of these claims: {claims}");
+        advisories.push(Problem::new(codes::VOLUMES_STRANDED, text).about(format!("Node {host}")));
     }
     advisories
 }

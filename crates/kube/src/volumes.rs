@@ -131,13 +131,13 @@ pub async fn waiting_pods(api: &Api, now_s: i64) -> Result<Vec<Problem>, ApiErro
             text(&pod["metadata"]["namespace"]),
             text(&pod["metadata"]["name"]),
         );
-        findings.push(Problem {
-            code: code.to_owned(),
-            host: String::new(),
-            subject: format!("Pod {namespace}/{name}"),
-            text: format!("the Pod {namespace}/{name} waits for a volume: {cause}"),
-            advice: format!("`kubectl -n {namespace} describe pod {name}` shows why; check the storage driver's Pods"),
-        });
+        let text = format!("the Pod {namespace}/{name} waits for a volume: {cause}");
+        findings.push(
+            Problem::new(code, text)
+                .about(format!("Pod {namespace}/{name}"))
+                .fact("NAMESPACE", namespace)
+                .fact("POD", name),
+        );
     }
     Ok(findings)
 }

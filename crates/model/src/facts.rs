@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::component::ComponentName;
 use crate::etcd::{Defragmented, EtcdHealth};
+pub use crate::problem::Problem;
 use crate::restart::RestartId;
 
 /// The local state that a host's plan is computed from. Times are milliseconds of CLOCK_BOOTTIME.
@@ -507,20 +508,4 @@ pub enum ComponentState {
     BackOff,
     /// This host does not run it.
     Absent,
-}
-
-/// A problem or advisory, as hosts report it and `khactl status` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
-    /// `KHA…`
-    pub code: String,
-    /// The host it concerns; empty: the cluster.
-    pub host: String,
-    /// What tells it from other problems with the same code and host, such as the name of a manifest set; often empty.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub subject: String,
-    /// What is wrong.
-    pub text: String,
-    /// What to do.
-    pub advice: String,
 }

@@ -14,6 +14,7 @@ pub mod manifests;
 pub mod metrics;
 pub mod nodes;
 pub mod preflight;
+mod problem;
 pub mod rehearsal;
 pub mod releases;
 pub mod restart;

@@ -21,12 +21,6 @@ pub fn is_rehearsal(state: &ClusterState) -> bool {
 
 /// The advisory that the status shows for a rehearsal copy.
 pub fn advisory() -> Problem {
-    Problem {
-        code: codes::REHEARSAL_COPY.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: format!("this is a rehearsal copy, restored from a backup: it {LIMITS}"),
-        advice: "when the rehearsal is over, run `khactl reset` on the copy's host, because it holds the original cluster's keys"
-            .to_owned(),
-    }
+    let text = format!("this is a rehearsal copy, restored from a backup: it {LIMITS}");
+    Problem::new(codes::REHEARSAL_COPY, text)
 }

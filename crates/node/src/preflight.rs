@@ -123,13 +123,11 @@ pub(crate) async fn unmet(config: &Config, desired: &Desired) -> Unmet {
             Level::Warning => (&mut advisories, String::new()),
             _ => continue,
         };
-        list.push(Problem {
-            code: found.code,
-            host: String::new(),
-            subject,
-            text: found.finding,
-            advice: found.cure,
-        });
+        list.push(
+            Problem::new(&found.code, found.finding)
+                .about(subject)
+                .with_advice(found.cure),
+        );
     }
     Unmet {
         problems,

@@ -287,17 +287,12 @@ fn report_health(node: &Node, desired: &Desired, plan: &Plan, network: Health, s
 /// The kubelet reports no disk pressure if it uses another file system, or has other thresholds.
 fn full_disk(directory: &std::path::Path) -> Option<Problem> {
     let space = khactl_host::network::disk_space(directory).ok()?;
-    (space.free < DISK_FREE_MIN).then(|| Problem {
-        code: codes::NODE_HOST_DISK_FULL.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: format!(
+    (space.free < DISK_FREE_MIN).then(|| {
+        let text = format!(
             "the disk with {} is full, so khanode may be unable to write its files",
             directory.display()
-        ),
-        advice: "free space on that file system; `khactl trash list --live` shows whether a local \
-                 volume fills it"
-            .to_owned(),
+        );
+        Problem::new(codes::NODE_HOST_DISK_FULL, text)
     })
 }
 

@@ -113,14 +113,3 @@ const fn instruction(code: u16, if_false: u8, value: u32) -> Instruction {
         value,
     }
 }
-
-/// The caller or the leader fills in the host.
-fn problem(code: &str, subject: &str, text: String, advice: &str) -> Problem {
-    Problem {
-        code: code.to_owned(),
-        host: String::new(),
-        subject: subject.to_owned(),
-        text,
-        advice: advice.to_owned(),
-    }
-}

@@ -9,7 +9,6 @@ use khactl_model::status::Problem;
 
 use crate::layout::{BRIDGE, VXLAN, routed_ranges};
 use crate::netlink::{Netlink, Route};
-use crate::problem;
 
 /// A message names at most this many routes.
 const NAMED_MAX: usize = 8;
@@ -25,17 +24,11 @@ pub fn with_pod_network(pod_cidrs: &[AddressPrefix]) -> io::Result<Vec<Problem>>
 pub fn with_pod_ranges(
     ranges: impl IntoIterator<Item = AddressPrefix>,
 ) -> io::Result<Vec<Problem>> {
-    let advice = "remove each route or its interface; for a new cluster, you can choose another spec.network.podCidr, or pass --pod-cidr to `khactl init --vip`";
     let mut problems = Vec::new();
     for range in ranges {
         problems.extend(routes(|route| is_conflict(route, range))?.map(|found| {
             let text = format!("the host's {found} {range}, which the pod network uses");
-            problem(
-                codes::OVERLAY_RANGE_OVERLAPS,
-                &range.to_string(),
-                text,
-                advice,
-            )
+            Problem::new(codes::OVERLAY_RANGE_OVERLAPS, text).about(range)
         }));
     }
     Ok(problems)
@@ -46,7 +39,6 @@ pub fn with_cluster(
     pod_cidrs: &[AddressPrefix],
     service_cidrs: &[AddressPrefix],
 ) -> io::Result<Vec<Problem>> {
-    let advice = "for a new cluster, choose another spec.network.serviceCidr, or pass --service-cidr to `khactl init --vip`; otherwise renumber or remove that network";
     let mut problems = Vec::new();
     for range in service_cidrs {
         // Operators and network plug-ins make Services reachable with a route to the range itself, or to single addresses.
@@ -57,27 +49,29 @@ pub fn with_cluster(
             routes(|route| !is_for_services(route.destination) && is_conflict(route, *range))?;
         problems.extend(found.map(|found| {
             let text = format!("the host's {found} the Service range {range}");
-            problem(
-                codes::SERVICE_RANGE_OVERLAPS,
-                &range.to_string(),
-                text,
-                advice,
-            )
+            Problem::new(codes::SERVICE_RANGE_OVERLAPS, text).about(range)
         }));
     }
     let servers = name_servers();
     for (whose, ranges) in [("pod", pod_cidrs), ("service", service_cidrs)] {
         for range in ranges {
-            problems.extend(servers.iter().filter(|server| range.contains(**server)).map(|server| {
-                problem(
-                    codes::NAME_SERVER_IN_CLUSTER_RANGE,
-                    &server.to_string(),
-                    format!("the host's name server {server} is in the {whose} range {range}"),
-                    &format!(
-                        "for a new cluster, choose another spec.network.{whose}Cidr, or pass --{whose}-cidr to `khactl init --vip`; otherwise use another name server"
-                    ),
-                )
-            }));
+            problems.extend(
+                servers
+                    .iter()
+                    .filter(|server| range.contains(**server))
+                    .map(|server| {
+                        let text = format!(
+                            "the host's name server {server} is in the {whose} range {range}"
+                        );
+                        Problem::new(codes::NAME_SERVER_IN_CLUSTER_RANGE, text)
+                            .about(server)
+                            .with_advice(format!(
+                                "for a new cluster, choose another spec.network.{whose}Cidr, or \
+                                 pass --{whose}-cidr to `khactl init --vip`; otherwise use another \
+                                 name server"
+                            ))
+                    }),
+            );
         }
     }
     Ok(problems)

@@ -9,7 +9,7 @@ use khactl_model::status::Problem;
 
 use crate::layout::VXLAN;
 use crate::netlink::Netlink;
-use crate::{Options, overlaps, problem, tools};
+use crate::{Options, overlaps, tools};
 
 /// Reports overlapping routes of the host and a taken VXLAN port. It ignores its own devices, and changes nothing.
 pub async fn preflight(pod_cidrs: &[AddressPrefix], port: u16) -> Vec<Problem> {
@@ -17,12 +17,11 @@ pub async fn preflight(pod_cidrs: &[AddressPrefix], port: u16) -> Vec<Problem> {
     tools::blocking(move || conflicts(&pod_cidrs, port))
         .await
         .unwrap_or_else(|error| {
-            vec![problem(
-                codes::OVERLAY_SETUP_FAILED,
-                "",
-                format!("cannot read the host's routes: {error}"),
-                "run khanode as root, without a sandbox",
-            )]
+            let text = format!("cannot read the host's routes: {error}");
+            vec![
+                Problem::new(codes::OVERLAY_SETUP_FAILED, text)
+                    .with_advice("run khanode as root, without a sandbox"),
+            ]
         })
 }
 
@@ -36,12 +35,11 @@ pub fn missing_tools(options: &Options) -> Vec<Problem> {
     ] {
         if needed && tools::locate(binary).is_none() {
             let text = format!("the pod network needs `{binary}`, which is not installed");
-            problems.push(problem(
-                codes::OVERLAY_TOOL_MISSING,
-                binary,
-                text,
-                &format!("install the package {package}"),
-            ));
+            problems.push(
+                Problem::new(codes::OVERLAY_TOOL_MISSING, text)
+                    .about(binary)
+                    .fact("PACKAGE", package),
+            );
         }
     }
     problems
@@ -56,12 +54,8 @@ fn conflicts(pod_cidrs: &[AddressPrefix], port: u16) -> io::Result<Vec<Problem>>
     let is_own = links.iter().any(|link| link.name == VXLAN && link.up);
     if !is_own && (is_taken(Ipv4Addr::UNSPECIFIED.into()) || is_taken(Ipv6Addr::UNSPECIFIED.into()))
     {
-        problems.push(problem(
-            codes::OVERLAY_PORT_TAKEN,
-            "",
-            format!("port {port}/udp, which the pod network needs, is in use"),
-            "remove the other overlay network, or set spec.nodes.vxlanPort; `ip -d link show type vxlan` and `ss -ulpn` show what uses the port",
-        ));
+        let text = format!("port {port}/udp, which the pod network needs, is in use");
+        problems.push(Problem::new(codes::OVERLAY_PORT_TAKEN, text));
     }
     Ok(problems)
 }

@@ -18,7 +18,7 @@ use crate::paths::Probes;
 use crate::policy_rules::PolicyRules;
 use crate::{
     CHANGING, Health, Network, Options, devices, forwarding, host_services, iptables, layout,
-    problem, sysctls, tools,
+    sysctls, tools,
 };
 
 const INTERVAL_MS: u64 = 3_000;
@@ -135,33 +135,24 @@ impl Reconciler {
             let of_paths = Probes::new(previous.0.as_ref(), network, devices, *mac)
                 .map(|probes| self.probes = Some(probes));
             if let Err(error) = of_paths.and(of_pods) {
-                problems.push(problem(
-                    codes::OVERLAY_PROBE_FAILED,
-                    "",
-                    format!("cannot probe the pod network: {error}"),
-                    "run khanode as root, without a sandbox",
-                ));
+                let text = format!("cannot probe the pod network: {error}");
+                problems.push(Problem::new(codes::OVERLAY_PROBE_FAILED, text));
             }
         }
         if let Err(error) = &result {
-            problems.push(problem(
-                codes::OVERLAY_SETUP_FAILED,
-                "",
-                format!("cannot set up the pod network: {error}"),
-                "fix the cause, and khanode tries again; if the host's address has changed, restore it or join the node again",
-            ));
+            let text = format!("cannot set up the pod network: {error}");
+            problems.push(Problem::new(codes::OVERLAY_SETUP_FAILED, text));
         }
         if let Some(peer) = network
             .peers
             .iter()
             .find(|peer| peer.address.is_ipv4() != network.address.is_ipv4())
         {
-            problems.push(problem(
-                codes::OVERLAY_FAMILIES_DIFFER,
-                "",
-                format!("the pod network cannot reach the host at {} from {}", peer.address, network.address),
-                "give all hosts an advertiseAddress of the same IP family, and join the changed nodes again",
-            ));
+            let text = format!(
+                "the pod network cannot reach the host at {} from {}",
+                peer.address, network.address
+            );
+            problems.push(Problem::new(codes::OVERLAY_FAMILIES_DIFFER, text));
         }
         Health {
             ready: matches!(result, Ok(Some(_))),
@@ -246,10 +237,5 @@ fn host_problem(subject: &str, result: io::Result<()>) -> Option<Problem> {
         "cannot configure the host's {subject} for the pod network: {}",
         result.err()?
     );
-    Some(problem(
-        codes::OVERLAY_HOST_SETTING_FAILED,
-        subject,
-        text,
-        "fix the cause; docs/getting-started/nodes.md lists the settings that the pod network needs",
-    ))
+    Some(Problem::new(codes::OVERLAY_HOST_SETTING_FAILED, text).about(subject))
 }

@@ -78,21 +78,17 @@ fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let hosts = cx.state.hosts.len();
     if hosts > 0 && hosts.is_multiple_of(2) {
         let loses = (hosts - 1) / 2;
-        problems.push(Problem {
-            code: codes::EVEN_HOSTS.to_owned(),
-            host: String::new(),
-            subject: String::new(),
-            text: if hosts == 2 {
-                "two hosts: if either fails, the cluster loses quorum, so it is less available than a single host"
-                    .to_owned()
-            } else {
-                format!(
-                    "{hosts} hosts tolerate the loss of {loses}, no more than {} would",
-                    hosts - 1
-                )
-            },
-            advice: "add a host, or a witness: `khactl token create --role witness`".to_owned(),
-        });
+        let text = if hosts == 2 {
+            "two hosts: if either fails, the cluster loses quorum, so it is less available than a \
+             single host"
+                .to_owned()
+        } else {
+            format!(
+                "{hosts} hosts tolerate the loss of {loses}, no more than {} would",
+                hosts - 1
+            )
+        };
+        problems.push(Problem::new(codes::EVEN_HOSTS, text));
     }
     problems
 }

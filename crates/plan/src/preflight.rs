@@ -94,13 +94,11 @@ impl Unmet {
                 Level::Warning => &mut unmet.advisories,
                 Level::Blocking => &mut unmet.problems,
             };
-            list.push(Problem {
-                code: found.code.to_owned(),
-                host: host.to_owned(),
-                subject: String::new(),
-                text: found.finding,
-                advice: found.cure,
-            });
+            list.push(
+                Problem::new(found.code, found.finding)
+                    .on(host)
+                    .with_advice(found.cure),
+            );
         }
         unmet
     }

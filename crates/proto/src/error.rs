@@ -89,13 +89,10 @@ impl Error {
 
     /// Converts the error to a problem that names no host.
     pub fn problem(&self, subject: &str) -> Problem {
-        Problem {
-            code: self.code.clone(),
-            host: String::new(),
-            subject: subject.to_owned(),
-            text: format!("{}: {}", self.context, self.cause),
-            advice: self.advice.clone(),
-        }
+        let text = format!("{}: {}", self.context, self.cause);
+        Problem::new(&self.code, text)
+            .about(subject)
+            .with_advice(&self.advice)
     }
 
     /// The opposite of [`Self::from_refusal`].

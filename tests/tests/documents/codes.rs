@@ -13,7 +13,8 @@ const INTRODUCTION: &str = "\
 
 Every khactl error ends with a code in parentheses; with `-o json`, the code is in the `code` field. Problems that an agent detects on its own
 appear in `khactl status`, also with a code. Read the message first: it contains the names and numbers for your case.
-`khactl explain KHA2094` prints one entry. This page is generated from the code.
+`khactl explain KHA2094` prints one entry. A word in capitals, such as `HOST`, stands for a name that the
+message gives. This page is generated from the code.
 
 - A responding VIP does not make an error harmless: corrupt etcd data, rejected writes and failing backups need attention at once.
 - Components keep running without `khad`, and agents retry failed actions.

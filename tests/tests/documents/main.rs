@@ -287,7 +287,9 @@ fn parser_for(line: &str) -> CommandLine {
 }
 
 fn words(line: &str) -> impl Iterator<Item = String> {
-    line.split(' ').map(str::to_owned)
+    // The placeholder for an ID must parse as a number.
+    let words = line.split(' ');
+    words.map(|word| if word == "ID" { "7" } else { word }.to_owned())
 }
 
 /// Targets of `[text](target)` that stay in the repository.

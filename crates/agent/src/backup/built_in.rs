@@ -155,19 +155,12 @@ async fn renew(member: &Member, spec: &BackupSpec, copies: &[BackupTarget]) {
 }
 
 fn too_short(member: &Member, own: &BackupTarget, history_ms: i64) -> Problem {
-    Problem {
-        code: codes::BUILT_IN_BACKUP_SHORT.to_owned(),
-        host: member.cluster.record.host_name.clone(),
-        subject: own.id.clone(),
-        text: format!(
-            "the built-in backup has reached its size limit, and covers only the last {} minutes",
-            history_ms / 60_000
-        ),
-        advice: format!(
-            "it may take 4 GiB, or a tenth of the file system of {} if that much is free: free or \
-             add disk space there, for example by deleting unused images. If the cluster writes more than that in a day, add a target to \
-             `spec.backup`, and set `builtIn: false`",
-            own.location
-        ),
-    }
+    let text = format!(
+        "the built-in backup has reached its size limit, and covers only the last {} minutes",
+        history_ms / 60_000
+    );
+    Problem::new(codes::BUILT_IN_BACKUP_SHORT, text)
+        .on(&member.cluster.record.host_name)
+        .about(&own.id)
+        .fact("DIRECTORY", &own.location)
 }

@@ -43,18 +43,15 @@ pub(super) async fn report(
     };
     let foreign = catalog.foreign(ancestry);
     let ids: Vec<&str> = foreign.iter().map(|(history, _)| &*history.id).collect();
-    let found = (!ids.is_empty()).then(|| Problem {
-        code: codes::FOREIGN_HISTORY.to_owned(),
-        host: member.cluster.record.host_name.clone(),
-        subject: target.id.clone(),
-        text: format!(
+    let found = (!ids.is_empty()).then(|| {
+        let text = format!(
             "target {} holds backups that another cluster with this ID wrote: history {}",
             target.id,
             ids.join(", ")
-        ),
-        advice: "find out which cluster that is; `khactl backup list` shows when it wrote. If it is a rehearsal or a former \
-                 host whose data you do not need, shut it down and run `khactl backup delete-history ID`"
-            .to_owned(),
+        );
+        Problem::new(codes::FOREIGN_HISTORY, text)
+            .on(&member.cluster.record.host_name)
+            .about(&target.id)
     });
     member.backup.note(&target.id, Activity::History, found);
 }
@@ -82,17 +79,17 @@ pub(super) async fn report_newer(
         .id
         .split_once('@')
         .map_or("a control-plane host", |(_, host)| host);
-    let found = newest.map(|newest| Problem {
-        code: codes::NEWER_BACKUPS.to_owned(),
-        host: record.host_name.clone(),
-        subject: target.id.clone(),
-        text: format!("target {} holds newer data than a restore has used, up to {newest}", target.id),
-        advice: format!(
-            "to return to that data, and undo every change since the restore, run `khactl backup restore {} --history {id}` on \
-             {host}. To discard it, run `khactl backup delete-history {id}`. Until then, it is not pruned",
-            target.location,
-            id = newest.id
-        ),
+    let found = newest.map(|newest| {
+        let text = format!(
+            "target {} holds newer data than a restore has used, up to {newest}",
+            target.id
+        );
+        Problem::new(codes::NEWER_BACKUPS, text)
+            .on(&record.host_name)
+            .about(&target.id)
+            .fact("ID", &newest.id)
+            .fact("LOCATION", &target.location)
+            .fact("MEMBER", host)
     });
     member.backup.note(&target.id, Activity::Newer, found);
     true

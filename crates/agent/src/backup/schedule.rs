@@ -191,13 +191,8 @@ async fn take<'a>(
 
 /// Shows in `status` which files the backups lack.
 fn advise(member: &Member, warnings: Vec<String>) {
-    let advisories = warnings.into_iter().map(|text| Problem {
-        code: codes::FILE_NOT_BACKED_UP.to_owned(),
-        host: member.cluster.record.host_name.clone(),
-        subject: String::new(),
-        text,
-        advice: "make the file readable or move it to `spec.files`; otherwise keep a copy, which a restore on a clean host needs"
-            .to_owned(),
+    let advisories = warnings.into_iter().map(|text| {
+        Problem::new(codes::FILE_NOT_BACKED_UP, text).on(&member.cluster.record.host_name)
     });
     member.backup.advise(advisories.collect());
 }

@@ -90,12 +90,14 @@ impl BackupTarget {
         // Only the backup host tries again, so nothing would clear the problem elsewhere. A command shows the failure itself.
         let retried = activity.is_on_every_host()
             || member.backup.host(crate::time::boot_ms()) == Some(member.cluster.record.host_id);
-        let found = failure.filter(|_| retried).map(|failure| Problem {
-            code: code.to_owned(),
-            host: member.cluster.record.host_name.clone(),
-            subject: self.id.clone(),
-            text: format!("{what} target {}: {}", self.id, failure.cause),
-            advice: self.advice(failure),
+        let found = failure.filter(|_| retried).map(|failure| {
+            Problem::new(
+                code,
+                format!("{what} target {}: {}", self.id, failure.cause),
+            )
+            .on(&member.cluster.record.host_name)
+            .about(&self.id)
+            .with_advice(self.advice(failure))
         });
         member.backup.note(&self.id, activity, found);
     }

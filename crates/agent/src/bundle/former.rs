@@ -79,12 +79,9 @@ pub(crate) fn advisory(config: &Config, state: &ClusterState, host: &str) -> Opt
     kept.sort();
     kept.dedup();
     let kept: Vec<_> = kept.iter().map(|path| with_size(path)).collect();
-    (!kept.is_empty()).then(|| Problem {
-        code: codes::UPGRADE_LEFTOVERS.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text: format!("upgrades have left {}", kept.join(", ")),
-        advice: "delete them once you no longer need to roll back; a safety backup contains the cluster's keys unencrypted".to_owned(),
+    (!kept.is_empty()).then(|| {
+        let text = format!("upgrades have left {}", kept.join(", "));
+        Problem::new(codes::UPGRADE_LEFTOVERS, text).on(host)
     })
 }
 
@@ -98,12 +95,9 @@ pub(crate) fn needed_advisory(
     let kept = [bundle, config.data(SAFETY_BACKUP)];
     let kept = kept.iter().filter(|path| path.is_dir());
     let kept: Vec<_> = kept.map(|path| with_size(path)).collect();
-    (!kept.is_empty()).then(|| Problem {
-        code: codes::KEPT_FOR_ROLLBACK.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text: format!("the upgrade keeps {} for a rollback", kept.join(", ")),
-        advice: "do not delete them before the upgrade is finalized".to_owned(),
+    (!kept.is_empty()).then(|| {
+        let text = format!("the upgrade keeps {} for a rollback", kept.join(", "));
+        Problem::new(codes::KEPT_FOR_ROLLBACK, text).on(host)
     })
 }
 

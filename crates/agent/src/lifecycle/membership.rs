@@ -20,7 +20,7 @@ use crate::net;
 use crate::state::agent::Agent;
 use crate::state::cluster::Cluster;
 use crate::state::member::Member;
-use crate::state::removal::{REJOIN_ADVICE, RemovalRecord};
+use crate::state::removal::RemovalRecord;
 use crate::time;
 
 /// How often a host that has lost contact probes one of its peers.
@@ -57,7 +57,7 @@ pub(crate) fn require_member<T>(cluster: &Cluster, request: &Request<T>) -> Resu
                 cluster.record.cluster_name,
                 crate::time::wall_text(host.at_ms)
             ),
-            REJOIN_ADVICE,
+            codes::declared(codes::HOST_REMOVED).plain_advice(),
         )
         .into()),
     }
@@ -72,7 +72,8 @@ fn of_another_incarnation(cluster: &Cluster, name: &str, restored_at_ms: i64) ->
     let at = time::utc_text(restored_at_ms.max(cluster.restored_at_ms));
     if restored_at_ms < cluster.restored_at_ms {
         let cause = format!("cluster {cluster_name} was restored without {name} at {at}");
-        return AgentError::new(codes::HOST_REMOVED, context, cause, REJOIN_ADVICE);
+        let advice = codes::declared(codes::HOST_REMOVED).plain_advice();
+        return AgentError::new(codes::HOST_REMOVED, context, cause, advice);
     }
     let cause = format!(
         "this host belonged to cluster {cluster_name} before the cluster was restored at {at}"

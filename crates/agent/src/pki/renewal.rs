@@ -323,16 +323,13 @@ fn problem(host: &str, error: &AgentError) -> Problem {
     if error.code == codes::NO_SEALING_KEY {
         return crate::error::problem(host, error);
     }
-    Problem {
-        code: codes::AGENT_RENEWAL_FAILING.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text: format!(
-            "the agent's own certificate is due for renewal, but has not been renewed: {} ({})",
-            error.cause, error.code
-        ),
-        advice: error.advice.clone(),
-    }
+    let text = format!(
+        "the agent's own certificate is due for renewal, but has not been renewed: {} ({})",
+        error.cause, error.code
+    );
+    Problem::new(codes::AGENT_RENEWAL_FAILING, text)
+        .on(host)
+        .with_advice(&error.advice)
 }
 
 #[cfg(test)]

@@ -32,9 +32,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT: usize = 64;
 const NAMED_MAX: usize = 20;
-const ADVICE: &str = "let such a kubelet request a new certificate, as \
-    docs/getting-started/workers.md#verification describes, or set spec.security.verifyKubelets \
-    to false";
 
 /// What a handshake says about a kubelet's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,7 +88,8 @@ pub(crate) async fn check_change(
     if !invalid.is_empty() {
         let nodes = first_of(invalid).join("\n");
         let cause = format!("`kubectl logs` and `exec` would fail on these nodes:\n{nodes}");
-        return Err(refusal(cause, ADVICE));
+        let advice = codes::declared(codes::KUBELET_NOT_VERIFIED).plain_advice();
+        return Err(refusal(cause, &advice));
     }
     Ok((!unknown.is_empty()).then(|| {
         format!(
@@ -113,16 +111,16 @@ pub(crate) async fn problems(
     }
     let verdicts = examine(spec, state, nodes).await.into_iter();
     let problems = verdicts.filter_map(|(name, verdict)| match verdict {
-        Verdict::Invalid(why) => Some(Problem {
-            code: codes::KUBELET_NOT_VERIFIED.to_owned(),
-            host: String::new(),
-            subject: format!("Node {name}"),
-            text: format!(
-                "`kubectl logs` and `exec` fail on node {name}, because its kubelet's \
-                 certificate {why}"
-            ),
-            advice: ADVICE.to_owned(),
-        }),
+        Verdict::Invalid(why) => Some(
+            Problem::new(
+                codes::KUBELET_NOT_VERIFIED,
+                format!(
+                    "`kubectl logs` and `exec` fail on node {name}, because its kubelet's \
+                     certificate {why}"
+                ),
+            )
+            .about(format!("Node {name}")),
+        ),
         _ => None,
     });
     problems.collect()

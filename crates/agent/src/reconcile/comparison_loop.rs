@@ -1,8 +1,8 @@
 //! Compares etcd's members periodically. Keeps the comparison current while the leader needs one, and on any host that has found a difference.
 
+use khactl_errors::problem::Known;
 use khactl_plan::cluster::agreement::{self, Comparison};
 use khactl_plan::cluster::periodic_comparison::Timer;
-use khactl_plan::monitoring::examined::HASH_CODES;
 use std::time::Duration;
 
 use crate::state::current_spec::CurrentSpec;
@@ -31,7 +31,7 @@ pub(super) async fn run(member: &Member) {
         // The leader that found the difference may have restarted since, so that only its alert is left.
         needed |= member.cluster.raft_view().leading
             && !state.restore_stops_api()
-            && member.monitoring.alerts.borrow().is_firing(&HASH_CODES);
+            && member.monitoring.alerts.borrow().is_firing(Known::Hashes);
         member.views.etcd.send_if_modified(|view| {
             needed |= view.comparison.as_ref().is_some_and(suspicious);
             view.comparison.take_if(|_| !needed).is_some()

@@ -305,10 +305,7 @@ impl HostLoop {
         problems.extend(unmet.problems);
         advisories.extend(unmet.advisories);
         let overlaps = member.health.measurements().overlaps.clone();
-        advisories.extend(overlaps.into_iter().map(|found| Problem {
-            host: host.to_owned(),
-            ..found
-        }));
+        advisories.extend(overlaps.into_iter().map(|found| found.on(host)));
     }
 
     /// Observes and reports again after a second. A host that sent no report during a slow effect would be considered lost.

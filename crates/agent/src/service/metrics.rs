@@ -192,15 +192,10 @@ async fn bind<T, F: Future<Output = Result<T, NetError>>>(
                 return listener;
             }
             Err(error) => agent.metrics_faults.send_modify(|faults| {
-                let problem = Problem {
-                    code: codes::METRICS_PORT_UNAVAILABLE.to_owned(),
-                    host: agent.config.host_name.clone(),
-                    subject: address.to_string(),
-                    text: format!("the metrics are not served: {}", chain(&error)),
-                    advice: format!(
-                        "free port {PORT}; khad retries by itself, and nothing else is affected"
-                    ),
-                };
+                let text = format!("the metrics are not served: {}", chain(&error));
+                let problem = Problem::new(codes::METRICS_PORT_UNAVAILABLE, text)
+                    .on(&agent.config.host_name)
+                    .about(address);
                 if faults.insert(address, problem).is_none() {
                     tracing::warn!(%error, "the metrics are not served");
                 }

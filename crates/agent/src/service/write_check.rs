@@ -58,17 +58,13 @@ pub(super) async fn complete(member: &Member, json: String) -> String {
         }
     };
     let advice = if cause.contains("webhook") {
-        "bring the webhook's backend up, or delete its configuration: `kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations`"
+        "bring the webhook's backend up, or delete its configuration: `kubectl get \
+         validatingwebhookconfigurations,mutatingwebhookconfigurations`"
     } else {
         "see the other problems, `khactl etcd status` and `khactl logs kube-apiserver`"
     };
-    let problem = Problem {
-        code: codes::WRITES_REJECTED.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: Quoted::new(Phrase::WritesRejected, cause).to_string(),
-        advice: advice.to_owned(),
-    };
+    let text = Quoted::new(Phrase::WritesRejected, cause).to_string();
+    let problem = Problem::new(codes::WRITES_REJECTED, text).with_advice(advice);
     if let Some(problems) = status["problems"].as_array_mut() {
         let is_later = |other: &serde_json::Value| {
             serde_json::from_value(other.clone())

@@ -57,18 +57,13 @@ impl CurrentSpec {
 
     /// The problem to report if this host has fallen back to an older revision.
     pub(crate) fn problem(&self, host: &str) -> Option<Problem> {
-        Some(Problem {
-            code: codes::SPEC_UNREADABLE.to_owned(),
-            host: host.to_owned(),
-            subject: String::new(),
-            text: format!(
-                "khad {} cannot read spec revision {}, and keeps using revision {} on this host",
-                env!("CARGO_PKG_VERSION"),
-                self.active,
-                self.fallback()?
-            ),
-            advice: "upgrade khad on this host to the version of the other hosts".to_owned(),
-        })
+        let text = format!(
+            "khad {} cannot read spec revision {}, and keeps using revision {} on this host",
+            env!("CARGO_PKG_VERSION"),
+            self.active,
+            self.fallback()?
+        );
+        Some(Problem::new(codes::SPEC_UNREADABLE, text).on(host))
     }
 
     /// A host's effective spec: the newest one, but with the host's current component arguments until the rollout reaches it. The

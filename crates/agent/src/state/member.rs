@@ -120,13 +120,8 @@ impl Member {
     pub fn pause_advisory(&self) -> Option<Problem> {
         let until = time::utc_text(self.paused_until_ms()?);
         let actor = self.automation.newest().actor;
-        Some(Problem {
-            code: codes::AUTOMATION_PAUSED.to_owned(),
-            host: String::new(),
-            subject: String::new(),
-            text: format!("{actor} has paused the automation until {until}"),
-            advice: "`khactl automation` shows what is held back, and `khactl automation resume` ends the pause".to_owned(),
-        })
+        let text = format!("{actor} has paused the automation until {until}");
+        Some(Problem::new(codes::AUTOMATION_PAUSED, text))
     }
 
     pub fn policy(&self) -> Policy {

@@ -11,10 +11,6 @@ use crate::error::AgentError;
 use crate::net;
 use crate::state::member_record::MemberRecord;
 
-/// Advice on adding a removed host again.
-pub(crate) const REJOIN_ADVICE: &str = "to add the host again, run `khactl reset` on it, then join it with a new token. If a recovery or a restore removed it, it may \
-     have newer data than the cluster: first copy /var/lib/khactl/etcd to a safe place";
-
 /// Whether this host is still a member, according to its peers' responses.
 #[derive(Debug, Default)]
 pub struct MembershipStatus {
@@ -106,13 +102,7 @@ impl RemovalRecord {
     }
 
     pub fn problem(&self) -> Problem {
-        Problem {
-            code: codes::HOST_REMOVED.to_owned(),
-            host: self.host_name.clone(),
-            subject: String::new(),
-            text: self.why.clone(),
-            advice: REJOIN_ADVICE.to_owned(),
-        }
+        Problem::new(codes::HOST_REMOVED, &self.why).on(&self.host_name)
     }
 
     /// The status to show on a removed host.

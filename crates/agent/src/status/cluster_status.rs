@@ -187,16 +187,12 @@ fn local_instead(member: &Member) -> ClusterStatus {
         .as_ref()
         .filter(|leader| **leader != status.seen_by)
     {
-        status.problems.push(Problem {
-            code: codes::STATUS_PARTIAL.to_owned(),
-            host: status.seen_by.clone(),
-            subject: String::new(),
-            text: format!(
-                "the leader {leader} does not answer, so this status lacks the other hosts' reports"
-            ),
-            advice: "run `khactl status` on another host; `khactl network` shows the links"
-                .to_owned(),
-        });
+        let text = format!(
+            "the leader {leader} does not answer, so this status lacks the other hosts' reports"
+        );
+        status
+            .problems
+            .push(Problem::new(codes::STATUS_PARTIAL, text).on(&status.seen_by));
     }
     status
 }

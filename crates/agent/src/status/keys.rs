@@ -44,17 +44,6 @@ pub(super) fn describe_chain(status: &mut ClusterStatus, state: &ClusterState, n
     let Some(chain) = chain.filter(Chain::is_intermediate) else {
         return;
     };
-    let problem = |code: &str, host: &str, text: String| {
-        Problem {
-        code: code.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text,
-        advice:
-            "request a new intermediate with `khactl certs csr kubernetes` (docs/operating/company-ca.md)"
-                .to_owned(),
-    }
-    };
     if let Some(end_s) = chain
         .not_after_s()
         .filter(|end_s| end_s - now_s <= EXPIRY_WARNING_S)
@@ -65,14 +54,14 @@ pub(super) fn describe_chain(status: &mut ClusterStatus, state: &ClusterState, n
         );
         status
             .problems
-            .push(problem(codes::CA_CHAIN_EXPIRING, "", text));
+            .push(Problem::new(codes::CA_CHAIN_EXPIRING, text));
     }
     if !chain.is_constrained() {
         let text =
             "the Kubernetes CA lacks name constraints for DNS names or IP addresses".to_owned();
         status
             .advisories
-            .push(problem(codes::CA_UNCONSTRAINED, "", text));
+            .push(Problem::new(codes::CA_UNCONSTRAINED, text));
     }
     // A change of address is the only way to add a name that no command checks.
     for host in state.control_planes() {
@@ -81,10 +70,9 @@ pub(super) fn describe_chain(status: &mut ClusterStatus, state: &ClusterState, n
                 "the name constraints of the Kubernetes CA exclude {address}, the address of {}",
                 host.name
             );
-            status.problems.push(Problem {
-                advice: "give the host an address that the CA permits".to_owned(),
-                ..problem(codes::CA_EXCLUDES_HOST, &host.name, text)
-            });
+            status
+                .problems
+                .push(Problem::new(codes::CA_EXCLUDES_HOST, text).on(&host.name));
         }
     }
 }

@@ -96,12 +96,10 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         problems.extend(not_serving(host, report).filter(|_| degraded && !damaged));
         problems.extend(vip::problems(view, host, report));
         if let Some(vip) = &report.vip {
-            problems.extend(vip.problems.iter().map(|problem| Problem {
-                code: problem.code.clone(),
-                host: host.name.clone(),
-                subject: String::new(),
-                text: problem.text.clone(),
-                advice: format!("see `khactl logs khavip --host {}`", host.name),
+            problems.extend(vip.problems.iter().map(|problem| {
+                Problem::new(&problem.code, &problem.text)
+                    .on(&host.name)
+                    .with_advice(format!("see `khactl logs khavip --host {}`", host.name))
             }));
         }
     }
@@ -109,15 +107,10 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         problems.push(no_leader());
     }
     if has_no_holder(view) {
-        problems.push(Problem {
-            code: codes::VIP_NOT_HELD.into(),
-            host: String::new(),
-            subject: String::new(),
-            text: "no host of this cluster holds the VIP".into(),
-            advice:
-                "see each host's reason above; the API remains available at 127.0.0.1 on each host"
-                    .into(),
-        });
+        problems.push(Problem::new(
+            codes::VIP_NOT_HELD,
+            "no host of this cluster holds the VIP",
+        ));
     }
     let mut status = ClusterStatus {
         backup: None,
@@ -176,35 +169,20 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
 /// A host that any member still hears from is not lost, so its removal is not suggested.
 fn not_reporting(host: &Host, is_heard: bool) -> Problem {
     let Host { name, address, .. } = host;
-    Problem {
-        code: codes::AGENT_NOT_REPORTING.into(),
-        host: name.clone(),
-        subject: String::new(),
-        text: "its agent is not reporting".into(),
-        advice: if is_heard {
-            format!(
-                "{name} is up: members still hear from it. Run `systemctl status khad` there, and check that {address} can \
-                 reach the leader on port 9443; `khactl network` shows the links"
-            )
-        } else {
-            format!(
-                "check that {address} is up and can reach the leader on port 9443, and run `systemctl status khad` there. If \
-                 it is permanently lost, run `khactl remove {name}`"
-            )
-        },
+    let problem = Problem::new(codes::AGENT_NOT_REPORTING, "its agent is not reporting").on(name);
+    if !is_heard {
+        return problem.fact("ADDRESS", address);
     }
+    problem.with_advice(format!(
+        "{name} is up: members still hear from it. Run `systemctl status khad` there, and \
+         check that {address} can reach the leader on port 9443; `khactl network` shows the links"
+    ))
 }
 
 pub(crate) fn no_leader() -> Problem {
-    Problem {
-        code: codes::NO_LEADER.into(),
-        host: String::new(),
-        subject: String::new(),
-        text:
-            "the agents have no leader: the cluster cannot be changed, but components keep running"
-                .into(),
-        advice: "a majority of the hosts must be up and reach each other on port 9443".into(),
-    }
+    let text = "the agents have no leader: the cluster cannot be changed, but components keep \
+        running";
+    Problem::new(codes::NO_LEADER, text)
 }
 
 /// The first of a degraded host's components that does not serve. Those after it depend on it.
@@ -212,38 +190,26 @@ fn not_serving(host: &Host, report: &HostReport) -> Option<Problem> {
     let mut components = report.components.iter();
     let found =
         components.find(|c| !matches!(c.state, ComponentState::Ready | ComponentState::Absent))?;
-    Some(Problem {
-        code: codes::HOST_DEGRADED.into(),
-        host: host.name.clone(),
-        subject: String::new(),
-        text: format!(
-            "the host is degraded{}: {}",
-            khactl_model::status::groups::not_ready(found.name.as_str()),
-            found.detail
-        ),
-        advice: format!(
-            "this is normal during a restart; if it persists, see `khactl logs {} --host {}`",
-            found.name, host.name
-        ),
-    })
+    let text = format!(
+        "the host is degraded{}: {}",
+        khactl_model::status::groups::not_ready(found.name.as_str()),
+        found.detail
+    );
+    Some(
+        Problem::new(codes::HOST_DEGRADED, text)
+            .on(&host.name)
+            .fact("COMPONENT", found.name),
+    )
 }
 
 fn replication_stuck(host: &Host, behind: u64) -> Problem {
-    Problem {
-        code: codes::REPLICATION_STUCK.into(),
-        host: host.name.clone(),
-        subject: String::new(),
-        text: format!(
-            "replication is stuck: the host lacks {behind} of the leader's log entries, so it receives no cluster changes \
-             and does not count toward quorum"
-        ),
-        advice: format!(
-            "see `journalctl -u khad` on {}; upgrade khad there if it is older than the leader's, and check its disk and \
-             that the leader reaches {}",
-            host.name,
-            host.agent_address()
-        ),
-    }
+    let text = format!(
+        "replication is stuck: the host lacks {behind} of the leader's log entries, so it receives \
+         no cluster changes and does not count toward quorum"
+    );
+    Problem::new(codes::REPLICATION_STUCK, text)
+        .on(&host.name)
+        .fact("ADDRESS", host.agent_address())
 }
 
 /// The host that reports holding the VIP, or else the first holder that another host reports.

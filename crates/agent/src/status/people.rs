@@ -8,15 +8,14 @@ use khactl_plan::maintenance::people::{expiring_kubeconfigs, expiring_users};
 use crate::time;
 
 pub(super) fn advisories(state: &ClusterState, now_ms: i64) -> Vec<Problem> {
-    let advisory = |what: &str, name: &str, expires_at_ms: i64, advice: String| Problem {
-        code: codes::CREDENTIAL_EXPIRING.to_owned(),
-        host: String::new(),
-        subject: name.to_owned(),
-        text: format!(
+    let advisory = |what: &str, name: &str, expires_at_ms: i64, advice: String| {
+        let text = format!(
             "the {what} of {name} expires at {}",
             time::utc_text(expires_at_ms)
-        ),
-        advice,
+        );
+        Problem::new(codes::CREDENTIAL_EXPIRING, text)
+            .about(name)
+            .with_advice(advice)
     };
     let kubeconfigs = expiring_kubeconfigs(state, now_ms).into_iter().map(|it| {
         let advice = format!(

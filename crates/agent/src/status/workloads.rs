@@ -212,45 +212,32 @@ fn failed(name: &str, objects: &[ObjectStatus]) -> Option<Problem> {
     } else {
         ""
     };
-    Some(Problem {
-        code: codes::OBJECT_NOT_APPLIED.to_owned(),
-        host: String::new(),
-        subject: name.to_owned(),
-        text: format!(
-            "in the manifest set {name}, {}{more} has an error: {}",
-            first.object, first.reason
-        ),
-        advice: format!(
-            "{}{source}; `khactl manifests list {name}` shows the details to an admin",
-            first.advice
-        ),
-    })
+    let text = format!(
+        "in the manifest set {name}, {}{more} has an error: {}",
+        first.object, first.reason
+    );
+    Some(
+        Problem::new(codes::OBJECT_NOT_APPLIED, text)
+            .about(name)
+            .with_advice(format!(
+                "{}{source}; `khactl manifests list {name}` shows the details to an admin",
+                first.advice
+            )),
+    )
 }
 
 fn contested(name: &str, objects: &[ObjectStatus]) -> Option<Problem> {
     let first = objects.iter().find(|object| object.contested)?;
-    Some(Problem {
-        code: codes::FIELD_CONFLICT.to_owned(),
-        host: String::new(),
-        subject: name.to_owned(),
-        text: format!(
-            "in the manifest set {name}, {} has a conflict: {}",
-            first.object, first.reason
-        ),
-        advice: format!(
-            "remove the field from the set, or stop the other manager from changing it; `khactl manifests list {name}` shows every object"
-        ),
-    })
+    let text = format!(
+        "in the manifest set {name}, {} has a conflict: {}",
+        first.object, first.reason
+    );
+    Some(Problem::new(codes::FIELD_CONFLICT, text).about(name))
 }
 
 fn paused(name: &str) -> Problem {
-    Problem {
-        code: codes::SET_NOT_RECONCILED.to_owned(),
-        host: String::new(),
-        subject: name.to_owned(),
-        text: format!("the manifest set {name} is paused, so it is neither applied nor pruned"),
-        advice: format!("run `khactl manifests resume {name}`"),
-    }
+    let text = format!("the manifest set {name} is paused, so it is neither applied nor pruned");
+    Problem::new(codes::SET_NOT_RECONCILED, text).about(name)
 }
 
 /// The advisory about a built-in set's objects that someone else created.
@@ -259,11 +246,11 @@ pub(crate) fn kept(name: &str, objects: &[ObjectStatus]) -> Option<Problem> {
         .iter()
         .filter(|it| it.state == ObjectState::Kept && !is_join_rule(name, &it.object));
     let kept: Vec<String> = kept.map(|status| status.object.to_string()).collect();
-    (name.starts_with(RESERVED_PREFIX) && !kept.is_empty()).then(|| Problem {
-        code: codes::OBJECT_NOT_OWNED.to_owned(),
-        host: String::new(),
-        subject: name.to_owned(),
-        text: format!("{name} does not modify objects that khactl did not create: {}", kept.join(", ")),
-        advice: "set spec.addons.takeOver to overwrite these objects, or delete them, or disable the add-on".to_owned(),
+    (name.starts_with(RESERVED_PREFIX) && !kept.is_empty()).then(|| {
+        let text = format!(
+            "{name} does not modify objects that khactl did not create: {}",
+            kept.join(", ")
+        );
+        Problem::new(codes::OBJECT_NOT_OWNED, text).about(name)
     })
 }

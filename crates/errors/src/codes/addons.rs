@@ -5,19 +5,25 @@ sections! {
     "" {
         NO_METRICS_SERVER = "KHA4860",
             "Advisory: the cluster has `spec.nodes` and no metrics-server, so `kubectl top` and autoscaling do not work.",
-            "Add [`metricsServer: {}`](getting-started/workers.md#metrics-server) to `spec.addons`, or `metricsServer: {enabled: false}` to decline.";
+            "Add [`metricsServer: {}`](getting-started/workers.md#metrics-server) under \
+             `spec.addons`, which restarts nothing. `metricsServer: {enabled: false}` declines it.";
         METRICS_API_NOT_REGISTERED = "KHA4861",
             "Advisory: metrics-server has no available Pod, so the metrics API is not registered.",
-            "Wait for its Pods to start. KHA3214 or KHA3215 names the cause if they do not.";
+            "They start to work with its first Pod. `khactl kubectl -n kube-system describe pods \
+             -l k8s-app=metrics-server` shows its state.";
         METRICS_API_HAS_OTHER_OWNER = "KHA4862",
-            "Advisory: the metrics-server add-on is not installed, because the cluster has another one.",
-            "Delete the other one, or disable the add-on.";
+            "Advisory: the metrics-server add-on is not installed, because the cluster has another \
+             one.",
+            "Delete the other metrics-server, or set `enabled: false` in \
+             `spec.addons.metricsServer`.";
         CLAIM_WITHOUT_CLASS = "KHA4863",
             "Advisory: a PersistentVolumeClaim is Pending, and no StorageClass can serve it.",
             "Add [`localStorage: {}`](operating/storage.md) to `spec.addons`, install a storage driver, or create the claim again with a class that fits.";
         VOLUMES_STRANDED = "KHA4864",
-            "Advisory: claims have their volumes on the disk of a node that is fenced or removed, so their Pods cannot start.",
-            "Bring the node back, or [give up the data](operating/storage.md#when-a-node-is-away).";
+            "Advisory: claims have their volumes on the disk of a node that is fenced or removed, \
+             so their Pods cannot start.",
+            "Bring the node back under its name. To [give up the \
+             data](operating/storage.md#when-a-node-is-away), delete the claims and their Pods.";
         CHECK_VOLUME_FAILED = "KHA4865",
             "`khactl check` got no volume for its claim, or cannot write to it.",
             "Read the log of the [provisioner](operating/storage.md#if-a-claim-stays-pending) or of your storage driver.";

@@ -4,15 +4,23 @@ sections! {
     "KHA30xx: agent",
     "These codes appear in `khactl status` and in calls between agents. Agents retry failed actions automatically." {
         AGENT_NOT_REPORTING = "KHA3001",
-            "The leader has had no report from the host's agent for 4 s. The host's components may still be running.",
-            "Check that the host is up and can reach the leader on 9443/tcp. Run `systemctl status khad` there.";
+            "The leader has had no report from the host's agent for 4 s. The host's components may \
+             still be running.",
+            "Check that ADDRESS is up and can reach the leader on port 9443, and run \
+             `systemctl status khad` there. If it is permanently lost, run `khactl remove HOST`.",
+            rank: Some(Rank::Agent), causes: &[Broken(Part::Machine)], known: Known::After(0);
         KHAVIP_PROBLEM = "KHA3002",
             "khavip on the host reports a problem with ARP settings, real-time priority, the lease or the balancer.",
             "Fix the reported problem. See `khactl logs khavip` for details. If cgroup v2 denies real-time priority, set the sysctl \
              `kernel.sched_rt_runtime_us=-1`, and run `khactl restart khavip`.";
         NO_LEADER = "KHA3003",
-            "The agents have no leader. Running components and the VIP are unaffected, but changes must wait.",
-            "Start a majority of the hosts, and make sure that they can reach each other on 9443/tcp.";
+            "The agents have no leader. Running components and the VIP are unaffected, but changes \
+             must wait.",
+            "Start a majority of the hosts, and make sure that they can reach each other on port \
+             9443.",
+            rank: Some(Rank::Quorum),
+            causes: &[Anywhere(&Broken(Part::Machine))],
+            known: Known::After(0);
         FENCING_WEAK = "KHA3004",
             "Fencing is weak on the host. Either no kernel gate blocks VIP traffic when khavip is paused, or the gate is an \
              nftables timeout, which a delayed khavip sets too late. Without a gate, the VIP remains until the address's lifetime \
@@ -20,10 +28,11 @@ sections! {
             "Run khavip as root on a kernel with BPF (5.8 or later), or at least install `nft` on 5.16 or later. Then run `pkill \
              khavip` on that host: it hands over the VIP, and the new process uses the best available gate.";
         LEASE_TOO_SHORT = "KHA3005",
-            "The lease is too short for the host. Twice the sum of quorum response time and wake-up delay does not fit between a \
-             renewal and the deadline.",
-            "Remove the delay (high load, no real-time priority, slow network), or apply a slower profile with `khactl config \
-             edit`.";
+            "The lease is too short for the host. Twice the sum of quorum response time and \
+             wake-up delay does not fit between a renewal and the deadline.",
+            "Find the cause of the delay (high load, no real-time priority, slow network), or \
+             apply a slower profile with `khactl config edit`.",
+            causes: &[Broken(Part::Machine)];
         VIP_INTERFACE_MISSING = "KHA3006",
             "The host has no interface for the VIP: the interface is gone, or none of the host's networks contains the address. The \
              host votes on the lease but does not take the VIP.",
@@ -59,9 +68,11 @@ sections! {
             "The leader changed during the request, so its outcome is unknown.",
             "Check `khactl status`, then rerun the command.";
         RAFT_DISK_FULL = "KHA3016",
-            "The disk with the Raft store is full. The requested change was not made. The host accepts no cluster changes and \
-             counts as failed when a removal is validated.",
-            "Free up space under `/var/lib/khactl`, then retry.";
+            "The disk with the Raft store is full. The requested change was not made. The host \
+             accepts no cluster changes and counts as failed when a removal is validated.",
+            "Free disk space in khad's data directory (`dataDir` in khad.yaml, `/var/lib/khactl` \
+             by default).",
+            rank: Some(Rank::Agent);
         RAFT_ERROR = "KHA3017",
             "Other Raft error: the store cannot be opened or is from a newer version; Raft has stopped; or a membership change was \
              rejected.",
@@ -73,19 +84,27 @@ sections! {
             "An agent that is not a cluster member made a call.",
             "Identify the host, and find out why it has a certificate from this cluster.";
         HOST_REMOVED = "KHA3021",
-            "The host has left or was removed. Other hosts reject it, and its khad has stopped its components and deleted its keys.",
-            "To add it again, run `khactl reset` there, then join with a new token. If a recovery or a restore removed it, first \
-             copy `/var/lib/khactl/etcd` to a safe place.";
+            "The host has left or was removed. Other hosts reject it, and its khad has stopped its \
+             components and deleted its keys.",
+            "To add the host again, run `khactl reset` on it, then join it with a new token. If a \
+             recovery or a restore removed it, it may have newer data than the cluster: first copy \
+             `/var/lib/khactl/etcd` to a safe place.",
+            rank: Some(Rank::Agent);
         VIP_CLEANUP_FAILED = "KHA3022",
             "On a leaving host, khavip's kernel state (VIP, gate or neighbor entries) could not be removed. The gate stays closed.",
             "Fix the cause; cleanup is retried every second. To clean up manually, run `khavip gate remove`.";
         VIP_NOT_HELD = "KHA3023",
-            "No host holds the VIP, so requests to it fail. The balancer on `127.0.0.1` still works on each host.",
-            "`khactl status` shows why each host does not hold it. See [no host holds the \
-             VIP](recovering/troubleshooting.md#no-host-holds-the-vip).";
+            "No host holds the VIP, so requests to it fail. The balancer on `127.0.0.1` still \
+             works on each host.",
+            "See each host's reason in `khactl status`, and [the troubleshooting \
+             guide](recovering/troubleshooting.md#no-host-holds-the-vip). The API remains \
+             available at 127.0.0.1 on each host.",
+            rank: Some(Rank::Availability), causes: &[Anywhere(&Broken(Part::ApiServer))];
         CRASH_LEASE_LOST = "KHA3024",
             "Crash loop: a controller cannot renew its Lease in time, and exits.",
-            "Check the API server, etcd's disk and the CPU load on that host, or raise the controller's `leaderElection` times.";
+            "It could not renew the Lease in time: check the API server, etcd's disk and the CPU \
+             load on that host, or raise the controller's `leaderElection` times.",
+            causes: &[Broken(Part::ApiServer), WrongClock];
         CRASH_SIGNING_CA = "KHA3025",
             "Crash loop: the controller manager's signing CA file does not hold exactly one certificate.",
             "Keep only the signing certificate in each `cluster-signing-*` certificate file that `extraArgs` names.";
@@ -146,13 +165,17 @@ sections! {
             "The leader cannot call etcd, because its etcd client certificate has not been issued yet.",
             "Wait. If the error persists, fix that host's other problems first.";
         AGENT_RENEWAL_FAILING = "KHA3063",
-            "The agent's certificate is due for renewal, and renewal is failing. It is retried every five seconds.",
-            "Fix the named cause: no leader, a wrong clock or a disk error. `khactl status` shows the expiry time, after which \
-             agents reject each other.";
+            "The agent's certificate is due for renewal, and renewal is failing. It is retried \
+             every five seconds.",
+            "Fix the named cause: no leader, a wrong clock or a disk error. `khactl status` shows \
+             the expiry time, after which agents reject each other.",
+            causes: &[WrongClock];
         CERTIFICATE_DISCARDED = "KHA3064",
-            "A newly issued certificate was discarded because it is not yet valid, already due for renewal, or for another key. Or \
-             none was issued, because this host's clock is earlier than the cluster's creation.",
-            "Compare the clocks of this host and the leader. The agent retries.";
+            "A newly issued certificate was discarded because it is not yet valid, already due for \
+             renewal, or for another key. Or none was issued, because this host's clock is earlier \
+             than the cluster's creation.",
+            "Compare the clocks of this host and the leader. The agent retries.",
+            causes: &[WrongClock];
         BUNDLE_NOT_ON_HOST = "KHA3070",
             "A host was asked for a binary from a bundle that it does not have.",
             "None. The requesting host tries another member.";

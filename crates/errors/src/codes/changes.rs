@@ -125,9 +125,11 @@ sections! {
              spec lacks. Nothing was changed.",
             "Correct the file or the flag, and give the file its `content`.";
         ADDRESS_CHANGE_REFUSED = "KHA2365",
-            "A host's [new address](operating/operations.md#changing-a-hosts-address) is in use, unusable or unreachable, the host has not \
-             finished joining, or it still answers at its previous address.",
-            "Fix the cause in the message. khad retries.";
+            "A host's [new address](operating/operations.md#changing-a-hosts-address) is in use, \
+             unusable or unreachable, the host has not finished joining, or it still answers at \
+             its previous address.",
+            "Fix the cause in the message. khad retries.",
+            rank: Some(Rank::Address);
     }
     "KHA24xx: manifests and endpoints",
     "" {

@@ -37,7 +37,10 @@ sections! {
     "KHA476x: clients after a failover",
     "See [Client failover](operating/client-failover.md)." {
         CANNOT_CLOSE_SOCKETS = "KHA4768",
-            "Advisory: a host's kernel cannot close another program's connections. After a failover, its API server and the programs in its network wait for their own timeouts, up to 45 s.",
-            "Use a kernel with `CONFIG_INET_DIAG_DESTROY`.";
+            "Advisory: a host's kernel cannot close another program's connections. After a \
+             failover, its API server and the programs in its network wait for their own timeouts, \
+             up to 45 s.",
+            "Use a kernel with `CONFIG_INET_DIAG_DESTROY`.",
+            also_of_nodes: true;
     }
 }

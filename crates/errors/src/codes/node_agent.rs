@@ -5,13 +5,17 @@ sections! {
     "khanode reports these codes in `khactl preflight --node`, `join`, `reset` and `status`." {
         NODE_HOST_SWAP = "KHA4201",
             "Swap is on, so the kubelet cannot start. khactl never turns swap off.",
-            "Run `swapoff -a` and remove swap from `/etc/fstab`, or set `failSwapOn: false` in `spec.addons.kubelet.config`.";
+            "Run `swapoff -a` and remove swap from `/etc/fstab`, or set `failSwapOn: false` in \
+             `spec.addons.kubelet.config`.",
+            breaks: Some(Part::Kubelet), lasting: true;
         NODE_HOST_CGROUPS = "KHA4202",
             "The host uses cgroup v1, or lacks a controller that the kubelet needs.",
-            "Boot with cgroup v2 and the cpu, cpuset, memory and pids controllers.";
+            "Boot with cgroup v2 and the cpu, cpuset, memory and pids controllers.",
+            breaks: Some(Part::Kubelet), lasting: true;
         NODE_HOST_MODULE = "KHA4203",
             "A kernel module that containers or the pod network need is not available.",
-            "Install `kmod` and the modules of the running kernel.";
+            "Install `kmod` and the modules of the running kernel.",
+            breaks: Some(Part::Kubelet), lasting: true;
         NODE_HOST_OCCUPIED = "KHA4204",
             "The host has another kubelet or containerd, or the files of another kubelet. khactl never changes them.",
             "Stop and disable them, and Docker. On a kubeadm node, drain it and run `kubeadm reset`. If a path that the message names remains, \
@@ -25,7 +29,9 @@ sections! {
             "Fix the reported cause. See `journalctl -u khanode` on the node.";
         NODE_HOST_PROCESS_DOWN = "KHA4207",
             "containerd or the kubelet keeps exiting, or does not pass its health check.",
-            "Run `khactl logs containerd` or `khactl logs kubelet` on the node. If the process hangs, run `khactl restart` for it there.";
+            "Run `khactl logs containerd` or `khactl logs kubelet` on the node. If the process \
+             hangs, run `khactl restart` for it there.",
+            causes: &[Broken(Part::Kubelet)];
         NODE_HOST_IN_USE = "KHA4208",
             "The node was not reset, because its cluster is not known to have removed it.",
             "Run `khactl remove` for it on a control-plane host, which drains it. Or use `khactl reset --force`.";
@@ -39,8 +45,9 @@ sections! {
             "For at least 15 s, every attempt to start a Pod's sandbox on the node has failed.",
             "Follow the advice for the reported cause. `khactl logs containerd` on the node shows the error.";
         NODE_HOST_CONFIG_REJECTED = "KHA4212",
-            "containerd or the kubelet failed with a new bundle or kubelet configuration, so the node has returned to the previous one.",
-            "Run `khactl logs kubelet` or `khactl logs containerd` on the node, and correct the spec.";
+            "containerd or the kubelet failed with a new bundle or kubelet configuration, so the \
+             node has returned to the previous one.",
+            "Run `khactl logs COMPONENT` on the node, and correct the spec.";
         NODE_HOST_STATE_DAMAGED = "KHA4213",
             "containerd's state is lost or damaged. khanode does not rebuild it, because automatic repairs are off, the feature level \
              is below 3, or it has done so three times within an hour.",
@@ -50,8 +57,11 @@ sections! {
             "The rules for Pods' host ports are missing from the packet filter, and khanode cannot restore them.",
             "Check that `iptables -t nat -S` works on the node, or delete the Pods that have a `hostPort`.";
         NODE_HOST_IMAGES_NOT_RESTORED = "KHA4215",
-            "Advisory: after containerd's rebuild, an image that was imported by hand could not be imported again. Its files are kept.",
-            "See `journalctl -u khanode` on the node. Import the image from its source, and delete the directory in the message.";
+            "Advisory: after containerd's rebuild, an image that was imported by hand could not be \
+             imported again. Its files are kept.",
+            "Each directory in `/var/lib/khactl-node/containerd/khactl-unimported` names one image \
+             in its `index.json`. Import it from its source and delete the directory, or move that \
+             to `../khactl-saved` for another attempt.";
         NODE_HOST_DISK_FULL = "KHA4216",
             "The file system of khanode's directory has less than 32 MiB free. khanode may be unable to renew certificates or store changes.",
             "Free space on that file system. `khactl trash list --live` shows whether a local \

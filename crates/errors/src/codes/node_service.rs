@@ -21,7 +21,8 @@ sections! {
             "The built-in network was not enabled, because it would not reach the Nodes that the cluster already has.",
             "Set `spec.nodes.network: none` to keep their network plug-in, or drain and delete those Nodes first.";
         NODE_SERVICE_DUPLICATE = "KHA4105",
-            "Two machines use one node's key, usually because a virtual machine was cloned after its join.",
-            "Run `khactl reset --force` on the copy, and join it under another name.";
+            "Two machines use one node's key, usually because a virtual machine was cloned after \
+             its join.",
+            "Run `khactl reset --force` on ADDRESS, and join it under another name.";
     }
 }

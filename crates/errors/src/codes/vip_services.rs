@@ -17,11 +17,16 @@ sections! {
              see `khactl logs khavip`.";
         SERVICE_ADDRESS_NOT_PUBLISHED = "KHA4703",
             "A Service answers at the VIP, but its status does not show the address.",
-            "Upgrade the control plane and the nodes to Kubernetes 1.30 or later, and leave the feature gate `LoadBalancerIPMode` on. \
-             If the API rejects the status, check the admission webhooks.";
+            "Upgrade the control plane and the nodes to Kubernetes 1.30 or later, and leave the \
+             feature gate `LoadBalancerIPMode` on. If the API rejects the status, check the \
+             admission webhooks.",
+            known: Known::Loop("services");
         SERVICE_CLAIMS_VIP = "KHA4704",
-            "A Service has the VIP in `externalIPs`, or another controller wrote it into the Service's status. kube-proxy then takes over \
-             the Service's ports at the VIP. In IPVS mode, it cuts the nodes off from the API.",
-            "Remove the VIP from the Service and from other load balancers' address pools, and use [`vip.servicePorts`](operating/services.md).";
+            "A Service has the VIP in `externalIPs`, or another controller wrote it into the \
+             Service's status. kube-proxy then takes over the Service's ports at the VIP. In IPVS \
+             mode, it cuts the nodes off from the API.",
+            "Remove the VIP from that Service and from other load balancers' address pools, and \
+             use [`spec.vip.servicePorts`](operating/services.md).",
+            known: Known::Loop("ports");
     }
 }

@@ -16,20 +16,9 @@ pub(super) fn run(given: &str, output: Output) -> Result<(), Failure> {
             codes::RECOVER_HAS_QUORUM
         ))
     })?;
-    let [meaning, advice] = [entry.meaning, entry.advice].map(plain_links);
+    let [meaning, advice] = [entry.meaning, entry.advice].map(codes::plain_links);
     output.show(
         &json!({"code": code, "meaning": meaning, "advice": advice}),
         || format!("{code}: {meaning}\n  try: {advice}"),
-    )
-}
-
-/// Rewrites each link, such as `[text](operating/backup.md)`, as `text (docs/operating/backup.md)`.
-fn plain_links(markdown: &str) -> String {
-    let link = markdown
-        .split_once("](")
-        .and_then(|(before, rest)| Some((before.rsplit_once('[')?, rest)));
-    link.map_or_else(
-        || markdown.to_owned(),
-        |((before, text), rest)| format!("{before}{text} (docs/{}", plain_links(rest)),
     )
 }

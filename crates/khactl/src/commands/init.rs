@@ -70,7 +70,7 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
 /// A further line for advice that names a field of the spec, for a user who has written no spec.
 fn spec_hint(advice: &str) -> Option<&'static str> {
     let names_field = |word: &str| word.starts_with("spec.") && word != "spec.";
-    advice.split_whitespace().any(names_field).then_some(
+    advice.split([' ', '\n', '`']).any(names_field).then_some(
         "\nto set a field of the spec, write it to a file with `khactl config init` and the same options, edit the file, and run \
          `khactl init -f FILE`",
     )
@@ -281,6 +281,7 @@ mod tests {
     #[test]
     fn advice_that_names_a_field_says_how_to_get_a_spec() {
         assert!(spec_hint("set spec.nodes.vxlanPort").is_some_and(|it| it.contains("config init")));
+        assert!(spec_hint("set `spec.nodes.vxlanPort`").is_some());
         assert_eq!(spec_hint("correct the spec. Then run it again"), None);
     }
 

@@ -1,6 +1,7 @@
 //! `khactl network`: the links between the members, what each member measures of itself, and the paths of the pod network.
 
 use khactl_errors::codes;
+use khactl_errors::problem::Known;
 use khactl_model::health::{HostMeasurements, LinkStatus, NetworkStatus};
 use khactl_model::status::ClusterStatus;
 
@@ -11,11 +12,6 @@ use crate::output::{Output, table, warn};
 use crate::refusal::parse;
 
 const CONTEXT: &str = "show the network";
-const PATH_CODES: [&str; 3] = [
-    codes::OVERLAY_PORT_BLOCKED,
-    codes::OVERLAY_HOST_UNREACHABLE,
-    codes::OVERLAY_PATH_MTU,
-];
 
 pub(super) async fn run(agent: &Agent, output: Output) -> Result<(), Failure> {
     let json = status::fetch_json(agent).await?;
@@ -155,7 +151,7 @@ fn pods(status: &ClusterStatus) -> String {
     for found in status
         .problems
         .iter()
-        .filter(|found| PATH_CODES.contains(&found.code.as_str()))
+        .filter(|found| found.declared().known == Known::Paths)
     {
         let name = format!("{} {}", found.code, found.host);
         lines.push(format!(

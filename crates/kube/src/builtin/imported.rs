@@ -66,17 +66,14 @@ pub async fn update(
                 }
             }
         };
-        problems.push(Problem {
-            code: codes::JOIN_OBJECT_OUTDATED.to_owned(),
-            host: String::new(),
-            subject: name.to_owned(),
-            text: format!(
-                "ConfigMap {namespace}/{name} is not kept current, so `kubeadm join` may fail: {cause}"
-            ),
-            advice: format!(
-                "check its content, its `immutable` field and admission policies with `kubectl -n {namespace} edit configmap {name}`"
-            ),
-        });
+        let text = format!(
+            "ConfigMap {namespace}/{name} is not kept current, so `kubeadm join` may fail: {cause}"
+        );
+        problems.push(
+            Problem::new(codes::JOIN_OBJECT_OUTDATED, text)
+                .about(name)
+                .fact("NAMESPACE", namespace),
+        );
     }
     Ok(problems)
 }

@@ -5,7 +5,6 @@ use khactl_model::spec::{ClusterSpec, ControlPlaneNodes, Mode, PodNetwork};
 use khactl_model::state::{Host, Role};
 use khactl_model::status::Problem;
 
-use super::problem;
 use crate::node::Node;
 
 /// Whether the API servers call a Service's Pods directly instead of its cluster IP.
@@ -39,9 +38,9 @@ pub fn hosts_without_node<'a>(
     hosts
         .filter(|host| host.role == Role::ControlPlane && host.removal.is_none() && !is_node(host))
         .map(|host| {
-            let text = "it is not a Ready node, so its API server may not reach webhooks and aggregated APIs in Pods";
-            let advice = "join it as a tainted node, as docs/getting-started/workers.md describes; if it is one, check its kubelet";
-            problem(codes::HOST_NOT_A_NODE, &host.name, text.to_owned(), advice.to_owned())
+            let text = "it is not a Ready node, so its API server may not reach webhooks and \
+                aggregated APIs in Pods";
+            Problem::new(codes::HOST_NOT_A_NODE, text).on(&host.name)
         })
         .collect()
 }
@@ -60,9 +59,9 @@ pub fn node_restriction_dropped(spec: &ClusterSpec) -> Option<Problem> {
         .split(',')
         .any(|plugin| plugin.trim() == "NodeRestriction");
     (!kept && spec.security.node_restriction.is_none()).then(|| {
-        let text = "enable-admission-plugins in apiServer.extraArgs drops NodeRestriction, so any kubelet can modify other Nodes and their Pods";
-        let advice = "add NodeRestriction to that list, or run `khactl config defaults`";
-        problem(codes::NODE_RESTRICTION_DROPPED, "", text.to_owned(), advice.to_owned())
+        let text = "enable-admission-plugins in apiServer.extraArgs drops NodeRestriction, so any \
+            kubelet can modify other Nodes and their Pods";
+        Problem::new(codes::NODE_RESTRICTION_DROPPED, text)
     })
 }
 
@@ -70,7 +69,6 @@ pub fn node_restriction_dropped(spec: &ClusterSpec) -> Option<Problem> {
 pub fn no_addons(spec: &ClusterSpec) -> Option<Problem> {
     (spec.control_plane.mode == Mode::Managed && spec.addons.is_unset()).then(|| {
         let text = "the spec has no addons, so khactl installs neither CoreDNS nor kube-proxy";
-        let advice = "add `addons: {coredns: {}, kubeProxy: {}}` to the spec; set `enabled: false` in each if you install them yourself";
-        problem(codes::NO_ADDONS, "", text.to_owned(), advice.to_owned())
+        Problem::new(codes::NO_ADDONS, text)
     })
 }

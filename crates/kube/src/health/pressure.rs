@@ -3,7 +3,6 @@
 use khactl_errors::codes;
 use khactl_model::status::Problem;
 
-use super::problem;
 use crate::node::Node;
 
 const RESOURCES: [(&str, &str); 3] = [
@@ -20,15 +19,15 @@ pub fn exhausted_nodes(nodes: &[Node]) -> Vec<Problem> {
         for (condition, resource) in RESOURCES {
             if node.has_condition(condition) {
                 let text = format!(
-                    "{name} is out of {resource} ({condition}), so its kubelet evicts Pods and may refuse new ones"
+                    "{name} is out of {resource} ({condition}), so its kubelet evicts Pods and may \
+                     refuse new ones"
                 );
-                let advice = format!(
-                    "free or add {resource} there; `kubectl describe node {name}` shows its Pods and events"
+                problems.push(
+                    Problem::new(codes::NODE_UNDER_PRESSURE, text)
+                        .on(name)
+                        .about(condition)
+                        .fact("RESOURCE", resource),
                 );
-                problems.push(Problem {
-                    subject: condition.to_owned(),
-                    ..problem(codes::NODE_UNDER_PRESSURE, name, text, advice)
-                });
             }
         }
     }

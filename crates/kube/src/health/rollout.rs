@@ -13,7 +13,6 @@ use khactl_model::manifests::{Manifests, ObjectRef, RESERVED_PREFIX};
 use khactl_model::status::Problem;
 use serde_json::Value;
 
-use super::problem;
 use crate::api::escape;
 use crate::node::Node;
 use crate::{Api, ApiError, pod_security};
@@ -197,13 +196,13 @@ async fn refusal(api: &Api, set: &str, object: &ObjectRef, template: &Value) -> 
         let subject = format!("{} {namespace}/{}", object.kind, object.name);
         let text = format!("in the manifest set {set}, Pod Security refuses the Pods of {subject}");
         let advice = format!(
-            "`kubectl -n {namespace} get events --field-selector reason=FailedCreate` shows why; {}",
+            "`kubectl -n {namespace} get events --field-selector reason=FailedCreate` shows why; \
+             {}",
             pod_security::advice(namespace)
         );
-        Problem {
-            subject,
-            ..problem(codes::ROLLOUT_FAILING, "", text, advice)
-        }
+        Problem::new(codes::ROLLOUT_FAILING, text)
+            .about(subject)
+            .with_advice(advice)
     })
 }
 
@@ -276,10 +275,9 @@ fn report(set: &str, object: &ObjectRef, fault: &Fault, node_cause: Option<&str>
             "if the manifest is the cause, correct it and apply it again",
         ),
     };
-    Problem {
-        subject,
-        ..problem(code, "", text, format!("{inspect}; {fix}"))
-    }
+    Problem::new(code, text)
+        .about(subject)
+        .with_advice(format!("{inspect}; {fix}"))
 }
 
 #[cfg(test)]

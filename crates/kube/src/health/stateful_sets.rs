@@ -4,7 +4,6 @@ use khactl_errors::codes;
 use khactl_model::status::Problem;
 use serde_json::Value;
 
-use super::problem;
 use crate::api::escape;
 use crate::node::Node;
 use crate::volumes::{items, text};
@@ -135,10 +134,9 @@ fn finding(set: &Value, pod: &Value, stranded: &[(String, String)]) -> Problem {
         );
     }
     let text = format!("the StatefulSet {namespace}/{name} cannot proceed: {cause}");
-    Problem {
-        subject: format!("Pod {namespace}/{pod}"),
-        ..problem(code, "", text, advice)
-    }
+    Problem::new(code, text)
+        .about(format!("Pod {namespace}/{pod}"))
+        .with_advice(advice)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! Groups problems under their causes, for display. Only a general symptom is grouped: a problem with a cause of its own stays apart.
+//! Groups problems under their causes, for display, as their codes declare.
 
 use khactl_errors::codes;
+use khactl_errors::problem::{Cause, Part};
 
 use super::Problem;
 
@@ -28,82 +29,47 @@ pub fn by_cause(problems: &[Problem]) -> Vec<(&Problem, Vec<&Problem>)> {
 }
 
 fn explains(cause: &Problem, effect: &Problem) -> bool {
-    if cause.text.contains(ENDED) {
-        return false;
-    }
-    let is = |any: &[&str]| any.contains(&cause.code.as_str());
     let is_there = cause.host.is_empty()
         || cause.host == effect.host
-        || (is(&[codes::LINK_IMPAIRED]) && cause.subject == effect.host);
-    let of_machine = is(&[
-        codes::SHARED_FAULT,
-        codes::RESOURCE_EXHAUSTED,
-        codes::HOST_IMPAIRED,
-        codes::LINK_IMPAIRED,
-    ]);
-    let of_etcd = of_machine
-        || cause.subject == "etcd"
-        || is(&[
-            codes::ETCD_DATA_LOST,
-            codes::ETCD_DAMAGED,
-            codes::ETCD_MISMATCH,
-            codes::ETCD_CORRUPT,
-            codes::ETCD_NOSPACE,
-        ]);
-    let of_api = of_etcd || cause.subject == "kube-apiserver" || is(&[codes::API_OVERLOADED]);
-    let of_kubelet = is(&[
-        codes::NODE_HOST_SWAP,
-        codes::NODE_HOST_CGROUPS,
-        codes::NODE_HOST_MODULE,
-    ]);
-    match effect.code.as_str() {
-        codes::NODE_HOST_PROCESS_DOWN | codes::NODE_STATUS_NOT_READY if of_kubelet => is_there,
-        codes::AGENT_NOT_REPORTING | codes::REPLICATION_STUCK | codes::LEASE_TOO_SHORT => {
-            of_machine && is_there
+        || (cause.code == codes::LINK_IMPAIRED && cause.subject == effect.host);
+    let mut declared = effect.declared().causes.iter();
+    !cause.text.contains(ENDED) && declared.any(|it| fits(it, cause, effect, is_there))
+}
+
+fn fits(declared: &Cause, cause: &Problem, effect: &Problem, is_there: bool) -> bool {
+    match *declared {
+        Cause::Codes(any) => is_there && any.contains(&cause.code.as_str()),
+        Cause::Subject(subject) => is_there && cause.subject == subject,
+        Cause::Broken(part) => is_there && breaks(cause, part),
+        Cause::BrokenDependency => {
+            let part = match effect.subject.as_str() {
+                "khavip" => Part::Machine,
+                "etcd" => Part::Etcd,
+                _ => Part::ApiServer,
+            };
+            is_there && breaks(cause, part)
         }
-        codes::NO_LEADER | codes::STATUS_PARTIAL => of_machine,
-        codes::COMPONENT_NOT_READY | codes::COMPONENT_HUNG => {
-            is_there
-                && match effect.subject.as_str() {
-                    "khavip" => of_machine,
-                    "etcd" => of_etcd,
-                    _ => of_api,
-                }
+        Cause::NamedComponent => is_there && effect.text.contains(&not_ready(&cause.subject)),
+        Cause::OnTargetHost(code) => {
+            cause.code == code && effect.subject == format!("hosts@{}", cause.host)
         }
-        codes::CRASH_ETCD_UNREACHABLE => of_etcd && is_there,
-        codes::CRASH_LEASE_LOST => of_api && is_there,
-        codes::CRASH_OUT_OF_MEMORY => is_there && cause.subject == super::diagnosis::Usage::MEMORY,
-        codes::HOST_DEGRADED => {
-            let names_it = effect.text.contains(&not_ready(&cause.subject));
-            is_there && (of_api || names_it)
+        Cause::Anywhere(it) => fits(it, cause, effect, true),
+        Cause::IfText(word, it, _) if effect.text.contains(word) => {
+            fits(it, cause, effect, is_there)
         }
-        codes::HOST_REPAIRING => {
-            is_there
-                && is(&[
-                    codes::ETCD_DATA_LOST,
-                    codes::ETCD_DAMAGED,
-                    codes::ETCD_OUTVOTED,
-                    codes::STORE_DAMAGED,
-                ])
-        }
-        codes::WRITES_REJECTED if effect.text.contains("webhook") => {
-            is(&[codes::WEBHOOK_WITHOUT_ENDPOINT, codes::SERVICE_UNREACHABLE])
-        }
-        codes::WRITES_REJECTED | codes::VIP_NOT_HELD => of_api,
-        codes::NODE_STATUS_LOST | codes::NODE_STATUS_SILENT | codes::NODE_STATUS_NOT_READY => {
-            is_there
-                && is(&[
-                    codes::AGENT_NOT_REPORTING,
-                    codes::NODE_STATUS_LOST,
-                    codes::NODE_STATUS_MASS_LOSS,
-                ])
-        }
-        codes::TARGET_FAILING => {
-            is(&[codes::AGENT_NOT_REPORTING]) && effect.subject == format!("hosts@{}", cause.host)
-        }
-        codes::BACKUP_OVERDUE => is(&[codes::TARGET_FAILING, codes::BACKUP_FAILING]),
-        _ => false,
+        Cause::IfText(_, _, it) => fits(it, cause, effect, is_there),
+        // The leader has left such a problem out of the status.
+        Cause::WrongClock => false,
     }
+}
+
+fn breaks(problem: &Problem, part: Part) -> bool {
+    problem.declared().breaks == Some(part)
+        || match part {
+            Part::Machine | Part::Kubelet => false,
+            Part::Etcd => problem.subject == "etcd" || breaks(problem, Part::Machine),
+            Part::ApiServer => problem.subject == "kube-apiserver" || breaks(problem, Part::Etcd),
+        }
 }
 
 #[cfg(test)]
@@ -119,13 +85,7 @@ mod tests {
             (codes::HOST_DEGRADED, "cp1", ""),
             (codes::HOST_DEGRADED, "cp2", ""),
         ]
-        .map(|(code, host, subject)| Problem {
-            code: code.into(),
-            host: host.into(),
-            subject: subject.into(),
-            text: String::new(),
-            advice: String::new(),
-        });
+        .map(|(code, host, subject)| Problem::new(code, "").on(host).about(subject));
         let sizes = |problems: &[Problem]| -> Vec<usize> {
             by_cause(problems)
                 .iter()
@@ -138,6 +98,16 @@ mod tests {
     }
 
     #[test]
+    fn a_lack_of_memory_explains_a_crash() {
+        let memory = crate::status::diagnosis::Usage::MEMORY;
+        let cause = Problem::new(codes::RESOURCE_EXHAUSTED, "").about(memory);
+        assert!(explains(
+            &cause,
+            &Problem::new(codes::CRASH_OUT_OF_MEMORY, "")
+        ));
+    }
+
+    #[test]
     fn swap_explains_only_the_kubelet_of_its_own_host() {
         let problems = [
             (codes::NODE_HOST_SWAP, "n1"),
@@ -145,13 +115,7 @@ mod tests {
             (codes::NODE_HOST_PROCESS_DOWN, "n2"),
             (codes::NODE_STATUS_NOT_READY, "n1"),
         ]
-        .map(|(code, host)| Problem {
-            code: code.into(),
-            host: host.into(),
-            subject: String::new(),
-            text: String::new(),
-            advice: String::new(),
-        });
+        .map(|(code, host)| Problem::new(code, "").on(host));
         let groups = by_cause(&problems);
         assert!(groups.iter().map(|(_, effects)| effects.len()).eq([2, 0]));
     }

@@ -56,11 +56,9 @@ pub fn close_leading_to(
 
 /// What `khactl status` says about a kernel that cannot close another program's sockets.
 pub fn advisory(host: &str) -> Option<Problem> {
-    (!sockets::can_close()).then(|| Problem {
-        code: codes::CANNOT_CLOSE_SOCKETS.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text: "the kernel cannot close another program's connections, so programs in this host's network can wait 45 s after a failover".to_owned(),
-        advice: "use a kernel with CONFIG_INET_DIAG_DESTROY".to_owned(),
+    (!sockets::can_close()).then(|| {
+        let text = "the kernel cannot close another program's connections, so programs in this \
+            host's network can wait 45 s after a failover";
+        Problem::new(codes::CANNOT_CLOSE_SOCKETS, text).on(host)
     })
 }

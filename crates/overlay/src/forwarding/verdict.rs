@@ -3,7 +3,7 @@
 use khactl_errors::codes;
 use khactl_model::status::Problem;
 
-use crate::{firewall, problem};
+use crate::firewall;
 
 /// A fault must show in this many rounds in a row.
 const ROUNDS_MIN: u32 = 3;
@@ -45,29 +45,25 @@ pub(super) fn dropped(paths: &[&str], chains: &str) -> Problem {
         names if names.is_empty() => names,
         names => format!(". These chains filter forwarded packets: {names}"),
     };
-    problem(
-        codes::OVERLAY_NOT_FORWARDED,
-        "",
-        format!(
-            "it does not forward its Pods' packets {}, although its own get through{suspects}",
-            paths.join(" or ")
-        ),
-        "let the host's firewall forward packets from and to kha-pods and kha-vxlan; `nft list ruleset` and `iptables-legacy -S` show its rules",
-    )
+    let text = format!(
+        "it does not forward its Pods' packets {}, although its own get through{suspects}",
+        paths.join(" or ")
+    );
+    Problem::new(codes::OVERLAY_NOT_FORWARDED, text)
 }
 
 /// Only the interface with the host's address is khactl's to set.
 pub(super) fn turned_off(interface: &str) -> Problem {
-    problem(
-        codes::OVERLAY_NOT_FORWARDED,
-        interface,
-        format!(
-            "forwarding is off on {interface}, the interface of its default route, so its Pods get no packets from there"
-        ),
-        &format!(
-            "run `sysctl -w net/ipv4/conf/{interface}/forwarding=1` on the host, and keep its network manager from turning that off"
-        ),
-    )
+    let text = format!(
+        "forwarding is off on {interface}, the interface of its default route, so its Pods get no \
+         packets from there"
+    );
+    Problem::new(codes::OVERLAY_NOT_FORWARDED, text)
+        .about(interface)
+        .with_advice(format!(
+            "run `sysctl -w net/ipv4/conf/{interface}/forwarding=1` on the host, and keep its \
+             network manager from turning that off"
+        ))
 }
 
 /// The chains on the forward hook, except khactl's own, each as its family, table and name.

@@ -212,23 +212,17 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     };
     let hashes = found.describe(cx.state);
     if found.majority().is_empty() {
-        return vec![Problem {
-            code: codes::ETCD_NO_MAJORITY.to_owned(),
-            host: String::new(),
-            subject: String::new(),
-            text: format!("the etcd members have different data, and no majority agrees: {hashes}"),
-            advice: NO_MAJORITY_ADVICE.to_owned(),
-        }];
+        let text =
+            format!("the etcd members have different data, and no majority agrees: {hashes}");
+        return vec![Problem::new(codes::ETCD_NO_MAJORITY, text).with_advice(NO_MAJORITY_ADVICE)];
     }
     let outvoted = voters(cx.state).into_iter();
     outvoted
         .filter(|host| is_outvoted(cx, host))
-        .map(|host| Problem {
-            code: codes::ETCD_OUTVOTED.to_owned(),
-            host: host.name.clone(),
-            subject: String::new(),
-            text: format!("the etcd member's data differs from that of the majority: {hashes}"),
-            advice: crate::host::etcd::damage::advice(&host.name),
+        .map(|host| {
+            let text =
+                format!("the etcd member's data differs from that of the majority: {hashes}");
+            Problem::new(codes::ETCD_OUTVOTED, text).on(&host.name)
         })
         .collect()
 }

@@ -115,15 +115,6 @@ pub(crate) fn disarm(cx: &ClusterCx<'_>) -> Step {
 
 pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut add = |code: &str, text: String, advice: &str| {
-        problems.push(Problem {
-            code: code.to_owned(),
-            host: String::new(),
-            subject: String::new(),
-            text,
-            advice: advice.to_owned(),
-        });
-    };
     let members = answering(cx);
     if let Some((host, health)) = members.iter().max_by_key(|(_, health)| health.db_bytes) {
         let sizes = format!(
@@ -133,29 +124,28 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
             health.quota_bytes >> 20,
             health.used_bytes >> 20
         );
-        let advice = "`khactl etcd defrag` reclaims unused space; if most is still in use ten minutes after the last burst of writes, delete objects or raise quota-backend-bytes in spec.controlPlane.etcd.extraArgs";
         if has_alarm(cx, NOSPACE) {
             let text = format!("etcd accepts no writes because of its NOSPACE alarm: {sizes}");
-            add(codes::ETCD_NOSPACE, text, advice);
+            problems.push(Problem::new(codes::ETCD_NOSPACE, text));
         } else if is_near_quota(health) {
             let text = format!("etcd is close to refusing writes: {sizes}");
-            add(codes::ETCD_NEAR_QUOTA, text, advice);
+            problems.push(Problem::new(codes::ETCD_NEAR_QUOTA, text));
         }
     }
     if has_alarm(cx, CORRUPT) {
         let names: Vec<_> = corrupt(cx).iter().map(|host| host.name.as_str()).collect();
-        let (cause, advice) = match names.first() {
-            Some(name) => (
-                format!("the member of {} has to be replaced", names.join(" and ")),
-                crate::host::etcd::damage::advice(name),
-            ),
-            None => (
-                "no majority of the members is known to have the same data".to_owned(),
-                crate::cluster::comparison::NO_MAJORITY_ADVICE.to_owned(),
-            ),
+        let problem = |cause: &str| {
+            let text = format!("etcd rejects requests because of its CORRUPT alarm: {cause}");
+            Problem::new(codes::ETCD_CORRUPT, text)
         };
-        let text = format!("etcd rejects requests because of its CORRUPT alarm: {cause}");
-        add(codes::ETCD_CORRUPT, text, &advice);
+        problems.push(match names.first() {
+            Some(name) => {
+                let cause = format!("the member of {} has to be replaced", names.join(" and "));
+                problem(&cause).fact("HOST", name)
+            }
+            None => problem("no majority of the members is known to have the same data")
+                .with_advice(crate::cluster::comparison::NO_MAJORITY_ADVICE),
+        });
     }
     problems
 }

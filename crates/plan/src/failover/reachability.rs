@@ -89,16 +89,14 @@ pub fn untested(vip: &VipSpec, holder: &str) -> Option<String> {
 }
 
 pub fn problem(vip: &VipSpec, host: &str, holder: &str, address: SocketAddr) -> Problem {
-    Problem {
-        code: codes::VIP_UNREACHABLE.to_owned(),
-        host: host.to_owned(),
-        subject: address.ip().to_string(),
-        text: format!("this host cannot connect to the VIP at {address}, which {holder} holds"),
-        advice: format!(
+    let text = format!("this host cannot connect to the VIP at {address}, which {holder} holds");
+    Problem::new(codes::VIP_UNREACHABLE, text)
+        .on(host)
+        .about(address.ip())
+        .with_advice(format!(
             "{}; `khactl vip transfer {host}` moves the VIP",
             checks(vip, holder)
-        ),
-    }
+        ))
 }
 
 #[cfg(test)]

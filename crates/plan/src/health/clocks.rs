@@ -1,6 +1,7 @@
 //! Compares the members' wall clocks, which their observations carry.
 
 use khactl_errors::codes;
+use khactl_errors::problem::Cause::WrongClock;
 use khactl_model::state::ClusterState;
 use khactl_model::status::{ClusterStatus, Problem};
 use std::collections::BTreeMap;
@@ -14,27 +15,6 @@ const AGREE_MS: u64 = 2_000;
 const SKEWED_MS: u64 = 5_000;
 /// From this difference on, an API server rejects new tokens.
 const WRONG_MS: u64 = 60_000;
-
-/// What a wrong clock causes on its own host. No problem with etcd's data is among them.
-const SYMPTOMS: [&str; 17] = [
-    codes::AGENT_RENEWAL_FAILING,
-    codes::CERTIFICATE_DISCARDED,
-    codes::CERTIFICATE_EXPIRED,
-    codes::COMPONENT_HUNG,
-    codes::COMPONENT_NOT_READY,
-    codes::CRASH_CERTIFICATE_INVALID,
-    codes::CRASH_ETCD_UNREACHABLE,
-    codes::CRASH_LEASE_LOST,
-    codes::HOST_DEGRADED,
-    codes::NODE_STATUS_CERTIFICATE,
-    codes::NODE_STATUS_NOT_READY,
-    codes::NODE_STATUS_SILENT,
-    codes::OIDC_ISSUER_UNREACHABLE,
-    codes::PROBE_NEVER_PASSED,
-    codes::SERVICE_UNREACHABLE,
-    codes::TASK_FAILING,
-    codes::VIP_UNREACHABLE,
-];
 
 /// What a member's clock showed at the time of the assessment.
 fn clock_ms(observations: &Observations, host_id: u64) -> Option<i64> {
@@ -113,7 +93,7 @@ impl Health {
     pub fn hide_clock_symptoms(&self, status: &mut ClusterStatus, state: &ClusterState) {
         status.problems.retain(|problem| {
             let host = state.hosts.get(&problem.host);
-            !(SYMPTOMS.contains(&problem.code.as_str())
+            !(problem.declared().causes.contains(&WrongClock)
                 && host.is_some_and(|host| self.has_wrong_clock(host.id)))
         });
     }
@@ -121,14 +101,11 @@ impl Health {
     /// The advisories for the clocks that have no problem.
     pub(super) fn skewed_clocks(&self, state: &ClusterState) -> Vec<Problem> {
         let skewed = state.hosts.values().filter_map(|host| {
-            let skew_ms = self.skew_ms(state, host.id).filter(|_| !self.has_wrong_clock(host.id))?;
-            Some(Problem {
-                code: codes::CLOCK_SKEWED.to_owned(),
-                host: host.name.clone(),
-                subject: String::new(),
-                text: format!("its clock {}", difference(skew_ms)),
-                advice: "synchronize the clock on that host; `timedatectl` shows whether a time service runs".to_owned(),
-            })
+            let skew_ms = self
+                .skew_ms(state, host.id)
+                .filter(|_| !self.has_wrong_clock(host.id))?;
+            let text = format!("its clock {}", difference(skew_ms));
+            Some(Problem::new(codes::CLOCK_SKEWED, text).on(&host.name))
         });
         skewed.collect()
     }

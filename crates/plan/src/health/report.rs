@@ -128,17 +128,16 @@ impl Report<'_> {
                 std::net::SocketAddr::new(host.address, self.spec.control_plane.api_server.port);
             advice = format!("take the backend {backend} out of your load balancer; {advice}");
         }
-        Some(Problem {
-            code: codes::HOST_IMPAIRED.to_owned(),
-            host: host.name.clone(),
-            subject: String::new(),
-            text: format!(
-                "{}{}; {done}",
-                host_text(self.health, self.state, host_id)?,
-                ended(mark)
-            ),
-            advice,
-        })
+        let text = format!(
+            "{}{}; {done}",
+            host_text(self.health, self.state, host_id)?,
+            ended(mark)
+        );
+        Some(
+            Problem::new(codes::HOST_IMPAIRED, text)
+                .on(&host.name)
+                .with_advice(advice),
+        )
     }
 
     fn link(&self, (a, b): (u64, u64), mark: &Mark<LinkFault>) -> Option<Problem> {
@@ -158,20 +157,20 @@ impl Report<'_> {
         }
         let done =
             self.done(|| format!("khactl avoids the link: {}", self.placement(&self.roles())));
-        Some(Problem {
-            code: codes::LINK_IMPAIRED.to_owned(),
-            host: self.state.host_by_id(a)?.name.clone(),
-            subject: self.state.host_by_id(b)?.name.clone(),
-            text: format!(
-                "{}{}; {done}",
-                link_text(self.health, self.state, a, b)?,
-                ended(mark)
-            ),
-            advice: format!(
-                "{}; both hosts are running, so remove neither",
-                mark.fault.advice("the switches and routers between them")
-            ),
-        })
+        let text = format!(
+            "{}{}; {done}",
+            link_text(self.health, self.state, a, b)?,
+            ended(mark)
+        );
+        Some(
+            Problem::new(codes::LINK_IMPAIRED, text)
+                .on(&self.state.host_by_id(a)?.name)
+                .about(&self.state.host_by_id(b)?.name)
+                .with_advice(format!(
+                    "{}; both hosts are running, so remove neither",
+                    mark.fault.advice("the switches and routers between them")
+                )),
+        )
     }
 
     fn clients(&self, host_id: u64, mark: &Mark<ClientFault>) -> Option<Problem> {
@@ -190,13 +189,8 @@ impl Report<'_> {
                 "check its firewall and, for a routed VIP, its routing daemon",
             ),
         };
-        Some(Problem {
-            code: code.to_owned(),
-            host: name.clone(),
-            subject: String::new(),
-            text: format!("{}{}; {done}", mark.fault.describe(name), ended(mark)),
-            advice: advice.to_owned(),
-        })
+        let text = format!("{}{}; {done}", mark.fault.describe(name), ended(mark));
+        Some(Problem::new(code, text).on(name).with_advice(advice))
     }
 
     /// A gateway that has never answered is not reported, because some ignore ARP.
@@ -206,16 +200,19 @@ impl Report<'_> {
             .filter_map(|(found, _)| found.gateway.as_ref())
             .collect();
         let lost = gateways.iter().find(|gateway| gateway.has_answered)?;
-        gateways.iter().all(|gateway| gateway.silent_ms >= SILENT_MS).then(|| Problem {
-            code: codes::GATEWAY_LOST.to_owned(),
-            host: String::new(),
-            subject: String::new(),
-            text: format!(
-                "no host gets an answer from its gateway to the clients, such as {}; moving the VIP would not help",
-                lost.addresses.join(" or ")
-            ),
-            advice: "check the gateway; clients on the hosts' own network are not affected".to_owned(),
-        })
+        gateways
+            .iter()
+            .all(|gateway| gateway.silent_ms >= SILENT_MS)
+            .then(|| {
+                let text = format!(
+                    "no host gets an answer from its gateway to the clients, such as {}; moving \
+                     the VIP would not help",
+                    lost.addresses.join(" or ")
+                );
+                Problem::new(codes::GATEWAY_LOST, text).with_advice(
+                    "check the gateway; clients on the hosts' own network are not affected",
+                )
+            })
     }
 
     /// What khactl did, or why it only reports.

@@ -13,7 +13,6 @@ struct Cause {
     code: &'static str,
     /// The description, to which the matching log line is appended.
     phrase: Phrase<'static>,
-    advice: &'static str,
     /// Lower-case substrings. A line matches if it contains any of them.
     patterns: &'static [&'static str],
 }
@@ -23,33 +22,26 @@ const CAUSES: [Cause; 10] = [
     Cause {
         code: codes::CRASH_LEASE_LOST,
         phrase: Phrase::LeaseLost,
-        advice: "it could not renew the Lease in time: check the API server, etcd's disk and the CPU load on that host",
         patterns: &["leaderelection lost", "leader election lost"],
     },
     Cause {
         code: codes::CRASH_SIGNING_CA,
         phrase: Phrase::SigningCa,
-        advice: "keep only the signing certificate in each cluster-signing file that extraArgs names",
         patterns: &["expected 1 certificate, found"],
     },
     Cause {
         code: codes::CRASH_PORT_IN_USE,
         phrase: Phrase::PortInUse,
-        advice: "find the process with `ss -ltnp` on that host and stop it; khactl stops only its own processes",
         patterns: &[IN_USE],
     },
     Cause {
         code: codes::CRASH_CERTIFICATE_INVALID,
         phrase: Phrase::CertificateInvalid,
-        advice: "check the host's clock; `khactl status` shows when certificates expire, and they are renewed \
-            while there is a leader",
         patterns: &["certificate has expired", "is not yet valid"],
     },
     Cause {
         code: codes::CRASH_DISK_UNWRITABLE,
         phrase: Phrase::DiskUnwritable,
-        advice: "check `df -h` and `df -i` for /var/lib/khactl and /var/log/khactl on that host; free space, or \
-            remount a read-only file system",
         patterns: &[
             "no space left on device",
             "disk quota exceeded",
@@ -59,13 +51,11 @@ const CAUSES: [Cause; 10] = [
     Cause {
         code: codes::ETCD_NOSPACE,
         phrase: Phrase::QuotaReached,
-        advice: "`khactl etcd status` shows its size, and `khactl etcd defrag` reclaims unused space",
         patterns: &["database space exceeded"],
     },
     Cause {
         code: codes::CRASH_FLAG_REJECTED,
         phrase: Phrase::FlagRejected,
-        advice: "correct extraArgs of this component with `khactl config edit`",
         patterns: &[
             "unknown flag",
             "flag provided but not defined",
@@ -80,7 +70,6 @@ const CAUSES: [Cause; 10] = [
     Cause {
         code: codes::CRASH_ETCD_UNREACHABLE,
         phrase: Phrase::EtcdUnreachable,
-        advice: "check etcd on this host first, because the component depends on it",
         patterns: &[
             "error creating storage factory: context deadline exceeded",
             "etcd grpc connection not ready",
@@ -93,13 +82,11 @@ const CAUSES: [Cause; 10] = [
     Cause {
         code: codes::CRASH_OUT_OF_MEMORY,
         phrase: Phrase::OutOfMemory,
-        advice: "add memory to the host, or move other workloads off it",
         patterns: &["out of memory", "cannot allocate memory"],
     },
     Cause {
         code: codes::CRASH_FILE_UNREADABLE,
         phrase: Phrase::FileUnreadable,
-        advice: "khactl recreates its own files; files named in extraArgs must exist on every host and be owned by the component's user",
         patterns: &["no such file or directory", "permission denied"],
     },
 ];
@@ -167,7 +154,7 @@ pub fn probable_cause(
         Some(CauseFact {
             code: cause.code.to_owned(),
             text: Quoted::new(phrase, shortened(line)).to_string(),
-            advice: cause.advice.to_owned(),
+            advice: codes::declared(cause.code).plain_advice(),
         })
     });
     let newest = matched.next()?;

@@ -76,26 +76,18 @@ pub(super) fn crash_loop(cx: &Cx<'_>, name: ComponentName) -> Option<Problem> {
         let why = without_quote(why);
         format!("{name} keeps exiting, soon after it starts or before it becomes ready: {why}")
     };
-    let (text, advice) = match &crash.cause {
-        _ if crash.how.starts_with(NOT_STARTED) => (
-            format!("{name} {}", crash.how),
-            format!("fix this error on {host}; khad keeps trying to start the component"),
-        ),
-        Some(cause) => (exiting(&cause.text), cause.advice.clone()),
-        None => (
-            exiting(&crash.how),
-            format!("`khactl logs {name} --host {host}` shows its last output"),
-        ),
+    let cause = crash.cause.as_ref();
+    let code = cause.map_or(codes::CRASH_LOOP, |cause| cause.code.as_str());
+    let problem = match cause {
+        _ if crash.how.starts_with(NOT_STARTED) => {
+            let advice =
+                format!("fix this error on {host}; khad keeps trying to start the component");
+            Problem::new(code, format!("{name} {}", crash.how)).with_advice(advice)
+        }
+        Some(cause) => Problem::new(code, exiting(&cause.text)),
+        None => Problem::new(code, exiting(&crash.how)),
     };
-    Some(Problem {
-        code: crash
-            .cause
-            .map_or_else(|| codes::CRASH_LOOP.to_owned(), |cause| cause.code),
-        host: host.clone(),
-        subject: name.to_string(),
-        text,
-        advice,
-    })
+    Some(problem.on(host).about(name))
 }
 
 /// Whether the running process has yet to get further than the last one. If that one was ready too, only a stable run or other arguments

@@ -133,17 +133,9 @@ fn in_service(cx: &Cx<'_>) -> Command {
 
 fn data_lost(cx: &Cx<'_>) -> Problem {
     let name = &cx.host.name;
-    Problem {
-        code: codes::ETCD_DATA_LOST.to_owned(),
-        host: name.clone(),
-        subject: String::new(),
-        text: format!(
-            "etcd data lost: {} has no member data, although this host's member was in service",
-            cx.paths.etcd_data()
-        ),
-        advice: format!(
-            "mount or restore that directory and etcd starts automatically; otherwise {}",
-            damage::advice(name)
-        ),
-    }
+    let text = format!(
+        "etcd data lost: {} has no member data, although this host's member was in service",
+        cx.paths.etcd_data()
+    );
+    Problem::new(codes::ETCD_DATA_LOST, text).on(name)
 }

@@ -110,16 +110,12 @@ fn unusable_health_ca(cx: &Cx<'_>) -> Option<Problem> {
     } else {
         "health checks use the file's previous content"
     };
-    Some(Problem {
-        code: codes::HEALTH_CA_UNUSABLE.to_owned(),
-        host: cx.host.name.clone(),
-        subject: String::new(),
-        text: format!("balancer.health.caFile: {}; {without}", ca.wrong),
-        advice: format!(
-            "copy the CA of the API servers' certificates, in PEM format, to {} on this host",
-            cx.spec.balancer.health.ca_file
-        ),
-    })
+    let text = format!("balancer.health.caFile: {}; {without}", ca.wrong);
+    Some(
+        Problem::new(codes::HEALTH_CA_UNUSABLE, text)
+            .on(&cx.host.name)
+            .fact("FILE", &cx.spec.balancer.health.ca_file),
+    )
 }
 
 fn spec(cx: &Cx<'_>) -> ProcessSpec {

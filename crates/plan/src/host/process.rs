@@ -283,53 +283,39 @@ pub(crate) fn stop_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -
         grace_ms: HUNG_GRACE_MS,
         permit,
     }));
-    plan.problems.push(Problem {
-        code: codes::COMPONENT_HUNG.to_owned(),
-        host: cx.host.name.clone(),
-        subject: name.to_string(),
-        text: format!("{name} is unresponsive and {next}: {why}"),
-        advice: format!(
-            "if this recurs, check CPU, memory and disk on {0}; `khactl logs {name} --host {0}` shows its last output",
-            cx.host.name
-        ),
-    });
+    let text = format!("{name} is unresponsive and {next}: {why}");
+    plan.problems.push(
+        Problem::new(codes::COMPONENT_HUNG, text)
+            .on(&cx.host.name)
+            .about(name),
+    );
     plan
 }
 
 fn wrong_probe(cx: &Cx<'_>, name: ComponentName, why: &str) -> Problem {
-    Problem {
-        code: codes::PROBE_NEVER_PASSED.to_owned(),
-        host: cx.host.name.clone(),
-        subject: name.to_string(),
-        text: format!("{name}'s liveness probe has never passed, and is ignored: {why}"),
-        advice: "correct the probe with `khactl config edit`".to_owned(),
-    }
+    let text = format!("{name}'s liveness probe has never passed, and is ignored: {why}");
+    Problem::new(codes::PROBE_NEVER_PASSED, text)
+        .on(&cx.host.name)
+        .about(name)
 }
 
 fn outdated_arguments(cx: &Cx<'_>, name: ComponentName) -> Problem {
     let host = &cx.host.name;
-    Problem {
-        code: codes::RESTART_PENDING.to_owned(),
-        host: host.clone(),
-        subject: name.to_string(),
-        text: format!(
-            "{name} runs with the configuration from another version of khad, until the rolling update reaches \
-             {host}"
-        ),
-        advice: "no action is needed: once all hosts run the same version of khad, they are updated one at a time"
-            .to_owned(),
-    }
+    let text = format!(
+        "{name} runs with the configuration from another version of khad, until the rolling update \
+         reaches {host}"
+    );
+    Problem::new(codes::RESTART_PENDING, text)
+        .on(host)
+        .about(name)
 }
 
 fn does_not_serve(cx: &Cx<'_>, name: ComponentName, why: &str) -> Problem {
     let host = &cx.host.name;
-    Problem {
-        code: codes::COMPONENT_NOT_READY.to_owned(),
-        host: host.clone(),
-        subject: name.to_string(),
-        text: format!("{name} is running but not ready: {why}"),
-        advice: format!("`khactl logs {name} --host {host}` shows its last output"),
-    }
+    let text = format!("{name} is running but not ready: {why}");
+    Problem::new(codes::COMPONENT_NOT_READY, text)
+        .on(host)
+        .about(name)
 }
 
 fn restart_after_exit(

@@ -143,24 +143,20 @@ pub fn describe(
         backup.targets = targets(spec, backup.host.as_deref());
         let is_on_hosts = |target: &TargetSpec| matches!(target, TargetSpec::Directory(directory) if directory.all_hosts);
         if spec.targets.values().all(is_on_hosts) {
-            let text = "the backups are only on the control-plane hosts, and would be lost with their disks";
-            status.advisories.push(note(
-                codes::NO_SCHEDULED_BACKUPS,
-                "",
-                text.to_owned(),
-                "add a bucket or a network share to `spec.backup.targets`; see docs/operating/backup.md",
-            ));
+            let text = "the backups are only on the control-plane hosts, and would be lost with \
+                their disks";
+            status
+                .advisories
+                .push(Problem::new(codes::NO_SCHEDULED_BACKUPS, text));
         }
         if let Some(due_ms) = due_ms.filter(|due_ms| now_ms > due_ms + GRACE_MS) {
-            status.problems.push(note(
-                codes::BACKUP_OVERDUE,
-                "",
-                format!(
-                    "a full backup has been overdue for {} minutes",
-                    (now_ms - due_ms) / 60_000
-                ),
-                "run `khactl backup create`, which shows what fails",
-            ));
+            let text = format!(
+                "a full backup has been overdue for {} minutes",
+                (now_ms - due_ms) / 60_000
+            );
+            status
+                .problems
+                .push(Problem::new(codes::BACKUP_OVERDUE, text));
         }
         if let Some(drill) = &backups.last_drill {
             let text = format!(
@@ -168,34 +164,28 @@ pub fn describe(
                 drill.result.as_str(),
                 drill.text
             );
-            let advice = "fix the cause, then run `khactl backup drill`";
             match drill.result {
                 DrillResult::Passed => {}
-                DrillResult::Failed => status.problems.push(note(
-                    codes::LAST_DRILL_FAILED,
-                    &drill.host_name,
-                    text,
-                    advice,
-                )),
+                DrillResult::Failed => status
+                    .problems
+                    .push(Problem::new(codes::LAST_DRILL_FAILED, text).on(&drill.host_name)),
                 DrillResult::Skipped => {
                     let text = format!("the last backup drill was skipped: {}", drill.text);
-                    status.advisories.push(note(
-                        codes::LAST_DRILL_SKIPPED,
-                        &drill.host_name,
-                        text,
-                        advice,
-                    ));
+                    status
+                        .advisories
+                        .push(Problem::new(codes::LAST_DRILL_SKIPPED, text).on(&drill.host_name));
                 }
             }
         }
     } else {
         backup.host = None;
-        status.advisories.push(note(
-            codes::NO_SCHEDULED_BACKUPS,
-            "",
-            "the cluster has no scheduled backups".to_owned(),
-            "remove `builtIn: false` from `spec.backup`, or add a target; below feature level 7, run `khactl upgrade features`",
-        ));
+        let text = "the cluster has no scheduled backups";
+        status
+            .advisories
+            .push(Problem::new(codes::NO_SCHEDULED_BACKUPS, text).with_advice(
+                "remove `builtIn: false` from `spec.backup`, or add a target; below feature level \
+                 7, run `khactl upgrade features`",
+            ));
     }
     if let Some(origin) = &backups.origin {
         let former = origin
@@ -215,10 +205,9 @@ pub fn describe(
         {
             text = format!("{text}; {reuse}");
         }
-        let advice = "keep the former hosts switched off, and wipe their disks once you have verified the restored cluster";
         status
             .advisories
-            .push(note(codes::CLUSTER_RESTORED, "", text, advice));
+            .push(Problem::new(codes::CLUSTER_RESTORED, text));
     }
     status.backup = Some(backup);
 }
@@ -257,29 +246,32 @@ pub fn host_advisories(host: &str, facts: &Facts) -> Vec<Problem> {
         let mib = bytes.div_ceil(1 << 20);
         let name = path.rsplit('/').next().unwrap_or_default();
         if name.starts_with("staged-") {
-            let text = format!("{path} ({mib} MiB) holds etcd data that a restore or a recovery prepared");
+            let text =
+                format!("{path} ({mib} MiB) holds etcd data that a restore or a recovery prepared");
             let advice = "delete it if it remains when no restore or recovery is running";
-            return note(codes::REPLACED_DATA, host, text, advice);
+            return Problem::new(codes::REPLACED_DATA, text)
+                .on(host)
+                .with_advice(advice);
         }
-        let text =
-            format!("{path} ({mib} MiB) holds etcd data that a restore, a recovery or a repair set aside");
-        let advice = format!(
-            "it may be the only copy of that data, and `khactl backup restore {path}` on {host} brings it back, but what a \
-             repair set aside is probably damaged; delete it only after you have checked the cluster's data and `khactl backup verify` has passed for a newer backup"
+        let text = format!(
+            "{path} ({mib} MiB) holds etcd data that a restore, a recovery or a repair set aside"
         );
-        note(codes::REPLACED_DATA, host, text, &advice)
+        Problem::new(codes::REPLACED_DATA, text)
+            .on(host)
+            .fact("DIRECTORY", path)
     });
     let not_bumped = facts.etcd_recovery.iter().filter_map(|recovery| {
         let text = format!(
-            "the last recovery could not raise etcd's revision, so resource versions may have gone backwards: {}",
+            "the last recovery could not raise etcd's revision, so resource versions may have gone \
+             backwards: {}",
             recovery.not_bumped.as_ref()?
         );
-        Some(note(codes::REVISION_NOT_BUMPED, host, text, "restart every kubelet, controller and operator once"))
+        Some(Problem::new(codes::REVISION_NOT_BUMPED, text).on(host))
     });
     let without_log = facts.etcd_recovery.iter().filter_map(|recovery| {
         let loss = loss_without_log(recovery.revision, recovery.log_fault.as_ref()?);
-        let advice = "check the newest changes; `khactl backup list` shows whether a backup has later revisions";
-        Some(note(codes::RECOVERED_WITHOUT_LOG, host, format!("in the last recovery, {loss}"), advice))
+        let text = format!("in the last recovery, {loss}");
+        Some(Problem::new(codes::RECOVERED_WITHOUT_LOG, text).on(host))
     });
     replaced.chain(not_bumped).chain(without_log).collect()
 }
@@ -290,14 +282,4 @@ pub fn loss_without_log(revision: i64, fault: &str) -> String {
         "etcd could not replay its log, so the data comes from its database file, which ends at revision {revision}. Later writes, \
          usually those of the last second, may be lost. The original files are kept. The cause: {fault}"
     )
-}
-
-fn note(code: &str, host: &str, text: String, advice: &str) -> Problem {
-    Problem {
-        code: code.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text,
-        advice: advice.to_owned(),
-    }
 }

@@ -131,13 +131,6 @@ pub fn why_not_rewritten(secret: &str, key: &str, not_found: Option<&str>) -> St
 
 /// Adds the paused rotation to a status.
 pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
-    let found = |code: &str, text: String, advice: &str| Problem {
-        code: code.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text,
-        advice: advice.to_owned(),
-    };
     if let Some((id, record)) = state
         .running(OperationKind::Rotate)
         .filter(|(_, record)| !record.note.is_empty())
@@ -148,12 +141,13 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
             Some(CONFIRM_SWITCH | CONFIRM_DROP) => {
                 status
                     .advisories
-                    .push(found(codes::ROTATION_WAITS, text, advice));
+                    .push(Problem::new(codes::ROTATION_WAITS, text).with_advice(advice));
             }
-            _ => status.problems.push(Problem {
-                subject: record.kind.as_str().to_owned(),
-                ..found(codes::OPERATION_HALTED, text, advice)
-            }),
+            _ => status.problems.push(
+                Problem::new(codes::OPERATION_HALTED, text)
+                    .about(record.kind.as_str())
+                    .with_advice(advice),
+            ),
         }
     }
 }

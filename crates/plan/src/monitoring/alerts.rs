@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use khactl_errors::codes;
+use khactl_errors::problem::Known;
 use khactl_model::event::{self, Event};
 use khactl_model::status::states;
 use khactl_model::status::{ClusterStatus, Problem};
@@ -53,22 +54,10 @@ fn key(problem: &Problem) -> String {
     }
 }
 
-/// Whether the problem's host is the one that takes the backups, which changes with the leader.
-pub(super) fn is_of_backup_host(code: &str) -> bool {
-    matches!(
-        code,
-        codes::TARGET_FAILING
-            | codes::PRUNING_FAILED
-            | codes::BACKUP_FAILING
-            | codes::FOREIGN_HISTORY
-            | codes::NEWER_BACKUPS
-    )
-}
-
 /// Whether two problems can be the same. One without a subject stands for every subject.
 fn overlap(one: &Problem, other: &Problem) -> bool {
     one.code == other.code
-        && (one.host == other.host || is_of_backup_host(&one.code))
+        && (one.host == other.host || one.declared().known == Known::Backups)
         && (one.subject == other.subject || one.subject.is_empty() || other.subject.is_empty())
 }
 
@@ -178,7 +167,7 @@ impl Ledger {
             let Problem {
                 code, host, text, ..
             } = &alert.problem;
-            let silent = !is_of_backup_host(code)
+            let silent = alert.problem.declared().known != Known::Backups
                 && !status.maintenance.contains(host)
                 && status
                     .hosts
@@ -284,12 +273,10 @@ impl Ledger {
             .cloned()
     }
 
-    /// Whether an alert with one of these codes is firing.
-    pub fn is_firing(&self, codes: &[&str]) -> bool {
+    /// Whether the alert of a problem that this check finds is firing.
+    pub fn is_firing(&self, check: Known) -> bool {
         let mut alerts = self.alerts.values();
-        alerts.any(|alert| {
-            alert.phase == Phase::Firing && codes.contains(&alert.problem.code.as_str())
-        })
+        alerts.any(|alert| alert.phase == Phase::Firing && alert.problem.declared().known == check)
     }
 
     /// Takes over the alerts that another host has sent while it had no leader.

@@ -1,12 +1,10 @@
 //! Planned downtime: maintenance, and a reboot in the host's turn. It shows in the status, but raises no alerts.
 
+use khactl_errors::problem::Known;
 use khactl_errors::{codes, counted};
 use khactl_model::state::ClusterState;
 use khactl_model::status::states;
 use khactl_model::status::{ClusterStatus, Problem};
-
-use super::alerts::is_of_backup_host;
-use super::examined::HASH_CODES;
 
 /// A host that takes longer to reboot or update has failed.
 const TURN_MS: i64 = 15 * 60_000;
@@ -29,10 +27,8 @@ pub fn is_planned(state: &ClusterState, name: &str, wall_ms: i64) -> bool {
 
 /// Whether the problem stays out of the alerts. Failing backups and diverged data concern the cluster, whichever host they name.
 pub fn mutes(state: &ClusterState, problem: &Problem, wall_ms: i64) -> bool {
-    let code = problem.code.as_str();
     is_planned(state, &problem.host, wall_ms)
-        && !is_of_backup_host(code)
-        && !HASH_CODES.contains(&code)
+        && !matches!(problem.declared().known, Known::Backups | Known::Hashes)
 }
 
 /// Adds the advisory about maintenance, and the redundancy that planned downtime costs.
@@ -43,16 +39,13 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState, wall_ms: i64) 
         if marked.len() > NAMES_MAX {
             names.push(format!("and {} more", marked.len() - NAMES_MAX));
         }
-        status.advisories.push(Problem {
-            code: codes::NODE_STATUS_MAINTENANCE.to_owned(),
-            host: String::new(),
-            subject: String::new(),
-            text: format!(
-                "in maintenance, and excluded from alerts: {}",
-                names.join(", ")
-            ),
-            advice: "run `khactl maintenance end HOST` when the work is done".to_owned(),
-        });
+        let text = format!(
+            "in maintenance, and excluded from alerts: {}",
+            names.join(", ")
+        );
+        status
+            .advisories
+            .push(Problem::new(codes::NODE_STATUS_MAINTENANCE, text));
     }
     let voters = status
         .hosts
@@ -72,13 +65,13 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState, wall_ms: i64) 
         if matches!(host.state.as_str(), states::SILENT | states::DEGRADED)
             && is_planned(state, &host.name, wall_ms)
         {
-            status.problems.push(Problem {
-                code: codes::NODE_STATUS_REDUNDANCY.to_owned(),
-                host: host.name.clone(),
-                subject: String::new(),
-                text: format!("during its planned downtime, {ready} of {total} voters are ready: the cluster tolerates {spare}"),
-                advice: "bring it back before you stop another member".to_owned(),
-            });
+            let text = format!(
+                "during its planned downtime, {ready} of {total} voters are ready: the cluster \
+                 tolerates {spare}"
+            );
+            status
+                .problems
+                .push(Problem::new(codes::NODE_STATUS_REDUNDANCY, text).on(&host.name));
         }
     }
 }

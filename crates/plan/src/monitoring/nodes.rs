@@ -14,11 +14,10 @@ use khactl_model::status::states;
 
 use super::downtime;
 use crate::nodes::has_kubelet;
-use paths::{PATH_CODES, Paths};
+use paths::Paths;
 
 pub use lost::NETWORK_DOWN_TAINT;
 pub use problems::Coverage;
-pub(super) use problems::is_node_code;
 
 /// The time to fetch the bundle and become Ready.
 const JOIN_MS: u64 = 120_000;

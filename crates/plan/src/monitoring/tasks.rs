@@ -88,13 +88,6 @@ impl TaskResults {
     }
 
     pub fn problems(&self, host: &str, now_ms: u64) -> Vec<Problem> {
-        let problem = |code: &str, subject: &str, text: String, advice: &str| Problem {
-            code: code.to_owned(),
-            host: host.to_owned(),
-            subject: subject.to_owned(),
-            text,
-            advice: advice.to_owned(),
-        };
         let lasting = self.failing.iter().filter(|(_, it)| {
             it.count >= FAILURES_MIN
                 && it.last_ms >= it.first_ms + REPORT_AFTER_MS
@@ -107,14 +100,14 @@ impl TaskResults {
             });
             let (summary, quoted) = (&cause.summary, quoted.unwrap_or_default());
             let text = format!("khad keeps failing to {task}: {summary}{quoted}");
-            let advice = "fix that cause; khad keeps trying";
-            problem(codes::TASK_FAILING, task, text, advice)
+            Problem::new(codes::TASK_FAILING, text).on(host).about(task)
         });
         let fields: BTreeSet<&String> = self.unreadable.values().flat_map(|(all, _)| all).collect();
         let unreadable = fields.into_iter().take(UNREADABLE_MAX).map(|field| {
             let text = format!("khactl cannot read {field}, and works without that value");
-            let advice = "correct the field or delete the object; other objects are not affected";
-            problem(codes::OBJECT_UNREADABLE, field, text, advice)
+            Problem::new(codes::OBJECT_UNREADABLE, text)
+                .on(host)
+                .about(field)
         });
         failing.chain(unreadable).collect()
     }

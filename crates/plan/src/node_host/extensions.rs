@@ -8,7 +8,6 @@ use khactl_errors::codes;
 use khactl_model::facts::Problem;
 
 use super::Cx;
-use super::problems::problem;
 pub(super) use trial::Trial;
 
 #[derive(Debug, Clone, Default)]
@@ -66,15 +65,15 @@ pub(super) fn problems(cx: &Cx<'_>) -> Vec<Problem> {
         };
         let text = format!("containerd runs without {}, which {fault}", file.path);
         let code = codes::NODE_HOST_DROP_IN_BROKEN;
-        Some(problem(code, &file.path, text, advice))
+        Some(
+            Problem::new(code, text)
+                .about(&file.path)
+                .with_advice(advice),
+        )
     });
     let lacking = (!found.lacking.is_empty()).then(|| {
-        problem(
-            codes::NODE_HOST_RUNTIME_UNAVAILABLE,
-            "",
-            format!("the node lacks {}", found.lacking.join(", ")),
-            "install that on the node, or correct spec.nodes.containerd",
-        )
+        let text = format!("the node lacks {}", found.lacking.join(", "));
+        Problem::new(codes::NODE_HOST_RUNTIME_UNAVAILABLE, text)
     });
     lacking.into_iter().chain(broken).collect()
 }
@@ -82,30 +81,22 @@ pub(super) fn problems(cx: &Cx<'_>) -> Vec<Problem> {
 pub(super) fn advisories(cx: &Cx<'_>) -> Vec<Problem> {
     let found = &cx.facts.extensions;
     let unused = found.unused_drop_in.as_ref().map(|path| {
-        problem(
-            codes::NODE_HOST_DROP_INS_UNUSED,
-            "",
-            format!("containerd does not use drop-ins, such as {path}"),
-            "set spec.nodes.containerd.standardPaths to true, or to false to keep ignoring them; either drains each node once",
-        )
+        let text = format!("containerd does not use drop-ins, such as {path}");
+        Problem::new(codes::NODE_HOST_DROP_INS_UNUSED, text)
     });
     let foreign = found.foreign_cni_file.as_ref().map(|path| {
-        problem(
-            codes::NODE_HOST_CNI_FILE_FOREIGN,
-            "",
-            format!("{path} precedes the built-in network, so chained plug-ins would attach to the wrong file"),
-            "remove the file on the node if an earlier installation has left it",
-        )
+        let text = format!(
+            "{path} precedes the built-in network, so chained plug-ins would attach to the wrong \
+             file"
+        );
+        Problem::new(codes::NODE_HOST_CNI_FILE_FOREIGN, text)
     });
     let outside = found.outside_address.map(|address| {
         let ranges = cx.desired.pod_cidrs.iter().map(ToString::to_string);
         let ranges = ranges.collect::<Vec<_>>().join(", ");
-        problem(
-            codes::NODE_HOST_POD_OUTSIDE_RANGE,
-            "",
-            format!("a Pod has the address {address}, outside spec.network.podCidr ({ranges})"),
-            "give the network plug-in that range, as in docs/operating/integrations.md, and recreate the Pods",
-        )
+        let text =
+            format!("a Pod has the address {address}, outside spec.network.podCidr ({ranges})");
+        Problem::new(codes::NODE_HOST_POD_OUTSIDE_RANGE, text)
     });
     [unused, foreign, outside].into_iter().flatten().collect()
 }

@@ -8,18 +8,6 @@ use super::history::KEEPS_EXITING;
 use super::output::SandboxFault;
 use super::{Cx, Daemon, START_TIMEOUT_MS, extensions, images, rebuild_evidence, would_forget};
 
-const REBUILD: &str = "check the node's disk, and run `touch /var/lib/khactl-node/rebuild-containerd` there; that restarts its Pods and deletes the images that it has pulled";
-
-pub(super) fn problem(code: &str, subject: &str, text: impl Into<String>, advice: &str) -> Problem {
-    Problem {
-        code: code.to_owned(),
-        host: String::new(),
-        subject: subject.to_owned(),
-        text: text.into(),
-        advice: advice.to_owned(),
-    }
-}
-
 pub(super) fn all(cx: &Cx<'_>, rebuild_refusal: Option<Refusal>) -> Vec<Problem> {
     let import = cx.history.imports.error.as_ref();
     let found = [
@@ -39,12 +27,13 @@ pub(super) fn all(cx: &Cx<'_>, rebuild_refusal: Option<Refusal>) -> Vec<Problem>
 fn bundle(cx: &Cx<'_>) -> Option<Problem> {
     let config = cx.facts.selection.config.as_ref()?;
     cx.facts.fetched(config).is_none().then(|| {
-        problem(
-            codes::NODE_HOST_ACTION_FAILED,
-            "runtime",
-            "files of the node bundle are missing or were damaged",
-            "khanode fetches them again from the leader; see `journalctl -u khanode` on the node",
-        )
+        let text = "files of the node bundle are missing or were damaged";
+        Problem::new(codes::NODE_HOST_ACTION_FAILED, text)
+            .about("runtime")
+            .with_advice(
+                "khanode fetches them again from the leader; see `journalctl -u khanode` on the \
+                 node",
+            )
     })
 }
 
@@ -55,7 +44,8 @@ fn damage(cx: &Cx<'_>, refusal: Option<Refusal>) -> Option<Problem> {
     } else if !cx.desired.automatic_repair {
         "containerd's state is lost or damaged; an automatic rebuild needs spec.repair.automatic"
     } else if refusal == Some(Refusal::Limit) {
-        "containerd's state is damaged again, although khanode has rebuilt it three times within an hour"
+        "containerd's state is damaged again, although khanode has rebuilt it three times within \
+         an hour"
     } else if refusal == Some(Refusal::Paused) {
         "containerd's state is lost or damaged, and the automation is paused"
     } else if lost && rebuild_evidence(cx).is_none() {
@@ -63,17 +53,15 @@ fn damage(cx: &Cx<'_>, refusal: Option<Refusal>) -> Option<Problem> {
     } else {
         return None;
     };
-    Some(problem(codes::NODE_HOST_STATE_DAMAGED, "", text, REBUILD))
+    Some(Problem::new(codes::NODE_HOST_STATE_DAMAGED, text))
 }
 
 pub(super) fn unimported_images(cx: &Cx<'_>) -> Option<Problem> {
-    cx.facts.store.has_unimported_images.then(|| problem(
-        codes::NODE_HOST_IMAGES_NOT_RESTORED,
-        "",
-        "after containerd's rebuild, some images that were imported by hand could not be imported again",
-        "each directory in /var/lib/khactl-node/containerd/khactl-unimported names one in its index.json. Import it from its source \
-         and delete the directory, or move that to ../khactl-saved for another attempt",
-    ))
+    cx.facts.store.has_unimported_images.then(|| {
+        let text = "after containerd's rebuild, some images that were imported by hand could not \
+            be imported again";
+        Problem::new(codes::NODE_HOST_IMAGES_NOT_RESTORED, text)
+    })
 }
 
 fn down(cx: &Cx<'_>, daemon: Daemon) -> Option<Problem> {
@@ -89,12 +77,11 @@ fn down(cx: &Cx<'_>, daemon: Daemon) -> Option<Problem> {
         return None;
     };
     let text = format!("run {daemon}: {cause}");
-    Some(problem(
-        codes::NODE_HOST_PROCESS_DOWN,
-        "runtime",
-        text,
-        &advice,
-    ))
+    Some(
+        Problem::new(codes::NODE_HOST_PROCESS_DOWN, text)
+            .about("runtime")
+            .with_advice(advice),
+    )
 }
 
 fn rejection(cx: &Cx<'_>) -> Option<Problem> {
@@ -103,17 +90,15 @@ fn rejection(cx: &Cx<'_>) -> Option<Problem> {
     let cause = rejection.flag.as_ref().map_or_else(String::new, |flag| {
         format!(": it does not accept the flag {flag}, or its value")
     });
-    Some(problem(
-        codes::NODE_HOST_CONFIG_REJECTED,
-        "",
-        format!(
-            "{process} failed with the new bundle or kubelet configuration, so the node has returned to the previous one{cause}"
-        ),
-        &format!("run `khactl logs {process}` on the node, and correct the spec"),
-    ))
+    let text = format!(
+        "{process} failed with the new bundle or kubelet configuration, so the node has returned \
+         to the previous one{cause}"
+    );
+    Some(Problem::new(codes::NODE_HOST_CONFIG_REJECTED, text).fact("COMPONENT", process))
 }
 
 fn sandboxes(cx: &Cx<'_>) -> Option<Problem> {
+    let rebuild = codes::declared(codes::NODE_HOST_STATE_DAMAGED).plain_advice();
     let (cause, advice) = match cx.history.sandbox_fault()? {
         SandboxFault::Host => (
             "the host's disk is full or faulty, or memory or file descriptors have run out",
@@ -127,14 +112,14 @@ fn sandboxes(cx: &Cx<'_>) -> Option<Problem> {
             "a CNI plug-in fails",
             "run `khactl logs containerd` on the node",
         ),
-        SandboxFault::State => ("containerd cannot use its stored images", REBUILD),
+        SandboxFault::State => ("containerd cannot use its stored images", &*rebuild),
         SandboxFault::Other => (
             "the container runtime fails",
             "on the node, run `khactl logs containerd`, and then `khactl restart containerd`",
         ),
     };
     let text = format!("Pod sandboxes cannot start: {cause}");
-    Some(problem(codes::NODE_HOST_SANDBOXES_FAIL, "", text, advice))
+    Some(Problem::new(codes::NODE_HOST_SANDBOXES_FAIL, text).with_advice(advice))
 }
 
 fn host_ports(cx: &Cx<'_>) -> Option<Problem> {
@@ -144,10 +129,6 @@ fn host_ports(cx: &Cx<'_>) -> Option<Problem> {
         .error
         .as_ref()
         .map_or("portmap has not restored them", |error| &error.text);
-    Some(problem(
-        codes::NODE_HOST_PORTS_UNMAPPED,
-        "",
-        format!("the packet filter lacks the rules of Pods' host ports: {cause}"),
-        "check that `iptables -t nat -S` works on the node, or delete the Pods that have a hostPort",
-    ))
+    let text = format!("the packet filter lacks the rules of Pods' host ports: {cause}");
+    Some(Problem::new(codes::NODE_HOST_PORTS_UNMAPPED, text))
 }

@@ -58,18 +58,13 @@ impl Callers {
                 [one] => format!("the machine at {one}"),
                 _ => "the copy".to_owned(),
             };
-            let problem = Problem {
-                code: codes::NODE_SERVICE_DUPLICATE.to_owned(),
-                host: name.to_owned(),
-                subject: String::new(),
-                text: format!(
-                    "two machines use this node's key, at {} and {}",
-                    sources[0], sources[1]
-                ),
-                advice: format!(
-                    "run `khactl reset --force` on {copy}, and join it under another name"
-                ),
-            };
+            let text = format!(
+                "two machines use this node's key, at {} and {}",
+                sources[0], sources[1]
+            );
+            let problem = Problem::new(codes::NODE_SERVICE_DUPLICATE, text)
+                .on(name)
+                .fact("ADDRESS", copy);
             Duplicate { is_copy, problem }
         });
         if self.0.len() >= CALLERS_MAX {

@@ -305,17 +305,13 @@ impl Rolling for Turn<'_> {
 pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let mut members = alarms::answering(cx);
     members.retain(|(_, h)| !has_disk_space(h) && (is_fragmented(h) || h.has_alarm(NOSPACE)));
-    let skipped = members.into_iter().map(|(host, health)| Problem {
-        code: codes::NO_SPACE_TO_DEFRAGMENT.to_owned(),
-        host: host.name.clone(),
-        subject: String::new(),
-        text: format!(
+    let skipped = members.into_iter().map(|(host, health)| {
+        let text = format!(
             "etcd is not defragmented: that needs {} MiB of disk space, and {} MiB are free",
             (health.used_bytes + RESERVE_BYTES) >> 20,
             health.free_bytes >> 20
-        ),
-        advice: "free space on the file system of etcd's data, then run `khactl etcd defrag`"
-            .to_owned(),
+        );
+        Problem::new(codes::NO_SPACE_TO_DEFRAGMENT, text).on(&host.name)
     });
     skipped.collect()
 }

@@ -287,29 +287,17 @@ fn reverted_problem(cx: &ClusterCx<'_>) -> Option<Problem> {
     let (name, ..) = outdated(cx)
         .into_iter()
         .find(|(name, _, config)| was_updated(cx.state, name, &config.id))?;
-    Some(Problem {
-        code: codes::NODE_ROLLOUT_REVERTED.to_owned(),
-        host: name.to_owned(),
-        subject: String::new(),
-        text: format!(
-            "{name} was updated, but now reports another bundle or kubelet configuration"
-        ),
-        advice: format!(
-            "find out what changed the node; to update it again, run `khactl maintenance begin {name}` and `khactl maintenance end {name}`"
-        ),
-    })
+    let text =
+        format!("{name} was updated, but now reports another bundle or kubelet configuration");
+    Some(Problem::new(codes::NODE_ROLLOUT_REVERTED, text).on(name))
 }
 
 fn aborted_problem(cx: &ClusterCx<'_>) -> Option<Problem> {
-    (aborted(cx.state).is_some() && is_needed(cx, true)).then(|| Problem {
-        code: codes::NODE_ROLLOUT_ABORTED.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: "the node rollout was aborted, and some nodes do not run what the spec asks for"
-            .to_owned(),
-        advice: format!(
-            "change the spec back, or continue with `khactl upgrade apply --bundle {}`",
-            cx.spec.control_plane.bundle.as_deref().unwrap_or_default()
-        ),
+    (aborted(cx.state).is_some() && is_needed(cx, true)).then(|| {
+        let text = "the node rollout was aborted, and some nodes do not run what the spec asks for";
+        Problem::new(codes::NODE_ROLLOUT_ABORTED, text).fact(
+            "BUNDLE",
+            cx.spec.control_plane.bundle.as_deref().unwrap_or_default(),
+        )
     })
 }

@@ -19,7 +19,6 @@ use crate::cluster::membership::quorum::Group;
 use crate::cluster::step::{Intent, Step};
 use crate::cluster::{alarms, etcd_members};
 use crate::effect::Effect;
-use crate::host::etcd::damage::advice;
 
 pub(super) static TABLE: Table = Table {
     recheck: false,
@@ -423,34 +422,28 @@ fn rejoin(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {
 pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for host in cx.staying() {
-        let mut add = |code: &str, text: String, advice: String| {
-            problems.push(Problem {
-                code: code.to_owned(),
-                host: host.name.clone(),
-                subject: String::new(),
-                text,
-                advice,
-            });
-        };
         if let Some(cause) = cx.quarantined.get(&host.id) {
             let text = format!("the agent does not vote or supervise: {cause}");
-            add(codes::STORE_DAMAGED, text, advice(&host.name));
+            problems.push(Problem::new(codes::STORE_DAMAGED, text).on(&host.name));
         }
         let running = cx.state.running(OperationKind::Repair);
         if let Some((id, repair)) = running.filter(|(_, repair)| repair.host_name == host.name) {
             let cause = repair.params.get(CAUSE).map_or("", String::as_str);
-            let advice =
-                format!("no action is needed; `khactl operation show {id}` shows the progress");
-            add(
-                codes::HOST_REPAIRING,
-                format!("the host is being repaired: {cause}"),
-                advice,
+            let text = format!("the host is being repaired: {cause}");
+            problems.push(
+                Problem::new(codes::HOST_REPAIRING, text)
+                    .on(&host.name)
+                    .fact("ID", id),
             );
         } else if let Some((part, _)) = damage(cx, host)
             && let Some((why, advice)) = not_automatic(cx, host, part).or_else(|| paused(cx, host))
         {
             let text = format!("its {} is not being repaired: {why}", part.noun());
-            add(codes::HOST_NOT_REPAIRED, text, advice);
+            problems.push(
+                Problem::new(codes::HOST_NOT_REPAIRED, text)
+                    .on(&host.name)
+                    .with_advice(advice),
+            );
         }
     }
     problems

@@ -168,12 +168,10 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let left = older_than(cx, API_SERVER_AGE_MAX_MS)
         .into_iter()
         .filter(|host| !may_restart(cx, host) || overdue.contains(host));
-    left.map(|host| Problem {
-        code: codes::LOOPBACK_EXPIRES.to_owned(),
-        host: host.name.clone(),
-        subject: String::new(),
-        text: "kube-apiserver has run for more than 300 days, and its loopback certificate can expire after one year".to_owned(),
-        advice: format!("run `khactl restart kube-apiserver --host {}`", host.name),
+    left.map(|host| {
+        let text = "kube-apiserver has run for more than 300 days, and its loopback certificate \
+            can expire after one year";
+        Problem::new(codes::LOOPBACK_EXPIRES, text).on(&host.name)
     })
     .collect()
 }

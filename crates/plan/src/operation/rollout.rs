@@ -235,37 +235,25 @@ fn halted(cx: &ClusterCx<'_>) -> Option<Problem> {
         })?;
         Some((host, failing.name, flag))
     })?;
-    Some(Problem {
-        code: codes::ROLLOUT_HALTED.to_owned(),
-        host: host.name.clone(),
-        subject: String::new(),
-        text: format!(
-            "the rollout of spec revision {} has halted because {failing} keeps exiting; it is not rolled back, because \
-             --{flag} may already have altered stored data",
-            cx.state.arguments.revision
-        ),
-        advice: format!(
-            "`khactl logs {failing} --host {}` shows the cause; fix it on that host and the rollout resumes, or apply a \
-             corrected spec that can still read the stored data",
-            host.name
-        ),
-    })
+    let text = format!(
+        "the rollout of spec revision {} has halted because {failing} keeps exiting; it is not \
+         rolled back, because --{flag} may already have altered stored data",
+        cx.state.arguments.revision
+    );
+    Some(
+        Problem::new(codes::ROLLOUT_HALTED, text)
+            .on(&host.name)
+            .fact("COMPONENT", failing),
+    )
 }
 
 fn rolled_back(cx: &ClusterCx<'_>) -> Option<Problem> {
     let rollback = cx.state.arguments.rolled_back.as_ref()?;
-    Some(Problem {
-        code: codes::ARGUMENTS_ROLLED_BACK.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: format!(
-            "the arguments of spec revision {} were rolled back: {}",
-            rollback.revision, rollback.why
-        ),
-        advice: "set corrected ones with `khactl config edit`; `khactl config history` shows \
-            the revisions"
-            .to_owned(),
-    })
+    let text = format!(
+        "the arguments of spec revision {} were rolled back: {}",
+        rollback.revision, rollback.why
+    );
+    Some(Problem::new(codes::ARGUMENTS_ROLLED_BACK, text))
 }
 
 /// The hosts that have not applied the newest arguments.

@@ -32,13 +32,13 @@ pub(super) fn problem(cx: &ClusterCx<'_>, run: &Run<'_>) -> Option<Problem> {
         Some((_, record)) if record.paused => format!("run `khactl operation resume {id}`"),
         _ => "it continues once the cause is fixed".to_owned(),
     };
-    Some(Problem {
-        code: codes::OPERATION_STALLED.to_owned(),
-        host: run.host.map(|host| host.name.clone()).unwrap_or_default(),
-        subject: kind.to_owned(),
-        text: format!("{subject} has completed no step for ten minutes: {cause}"),
-        advice: format!("{first}; {}", way_out.replace("ID", &id)),
-    })
+    let text = format!("{subject} has completed no step for ten minutes: {cause}");
+    Some(
+        Problem::new(codes::OPERATION_STALLED, text)
+            .on(run.host.map(|host| host.name.clone()).unwrap_or_default())
+            .about(kind)
+            .with_advice(format!("{first}; {}", way_out.replace("ID", &id))),
+    )
 }
 
 /// The leader leaves a note when it pauses an operation. Upgrades and rotations report theirs in `maintenance`, with their own advice.
@@ -48,13 +48,15 @@ fn halted(id: u64, record: &Operation) -> Option<Problem> {
     }
     let kind = record.kind.as_str();
     let way_out = table(record.kind).way_out.replace("ID", &id.to_string());
-    Some(Problem {
-        code: codes::OPERATION_HALTED.to_owned(),
-        host: record.host_name.clone(),
-        subject: kind.to_owned(),
-        text: format!("operation {id} ({kind}) is paused: {}", record.note),
-        advice: format!("fix the cause, then run `khactl operation resume {id}`; {way_out}"),
-    })
+    let text = format!("operation {id} ({kind}) is paused: {}", record.note);
+    Some(
+        Problem::new(codes::OPERATION_HALTED, text)
+            .on(&record.host_name)
+            .about(kind)
+            .with_advice(format!(
+                "fix the cause, then run `khactl operation resume {id}`; {way_out}"
+            )),
+    )
 }
 
 /// The time since the journal last recorded a step. A rollout at feature level 0 has only its turn and its spec revision.

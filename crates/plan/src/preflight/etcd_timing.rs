@@ -12,8 +12,6 @@ use crate::failover::lease_profile::Delay;
 use crate::preflight::{Finding, Level};
 
 const CHECK: &str = "etcd-timing";
-const ADVICE: &str =
-    "set controlPlane.etcd.profile to standard, or use faster disks and a faster network";
 const FSYNC_BUCKET: &str = "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"";
 /// The 99th percentile of fewer syncs is not meaningful.
 const MIN_SYNCS: u64 = 20;
@@ -52,7 +50,8 @@ pub fn finding(profile: EtcdProfile, fsync_p99_us: u32, round_trip_us: Option<u3
     if supported || profile == EtcdProfile::Standard {
         Finding::fine(CHECK, text)
     } else {
-        Finding::new(Level::Warning, CHECK, codes::ETCD_TOO_SLOW, text, ADVICE)
+        let advice = codes::declared(codes::ETCD_TOO_SLOW).plain_advice();
+        Finding::new(Level::Warning, CHECK, codes::ETCD_TOO_SLOW, text, advice)
     }
 }
 
@@ -77,13 +76,13 @@ pub fn describe(
     let round_trip_us = measured.iter().map(|host| host.1).max().unwrap_or(0);
     let supported = supports_fast(fsync_p99_us, round_trip_us);
     if !supported && profile == EtcdProfile::Fast {
-        status.advisories.push(Problem {
-            code: codes::ETCD_TOO_SLOW.to_owned(),
-            host: String::new(),
-            subject: String::new(),
-            text: format!("a host is too slow for etcd's fast profile, which can cause needless elections ({})", figures(fsync_p99_us, round_trip_us)),
-            advice: ADVICE.to_owned(),
-        });
+        let text = format!(
+            "a host is too slow for etcd's fast profile, which can cause needless elections ({})",
+            figures(fsync_p99_us, round_trip_us)
+        );
+        status
+            .advisories
+            .push(Problem::new(codes::ETCD_TOO_SLOW, text));
     }
     let supports = match (supported, measured.len() >= status.etcd.len().max(1)) {
         (false, _) => EtcdProfile::Standard.name(),

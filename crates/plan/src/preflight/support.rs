@@ -60,13 +60,7 @@ pub fn advisory(version: KubernetesVersion, wall_ms: i64) -> Option<Problem> {
         "run `khactl upgrade plan --kubernetes v1.{}`",
         version.minor + 1
     );
-    Some(Problem {
-        code: codes::KUBERNETES_END_OF_LIFE.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text,
-        advice: advice(&upgrade, wall_ms),
-    })
+    Some(Problem::new(codes::KUBERNETES_END_OF_LIFE, text).with_advice(advice(&upgrade, wall_ms)))
 }
 
 fn end_of_life(version: KubernetesVersion, wall_ms: i64) -> Option<String> {

@@ -29,16 +29,13 @@ pub fn describe(status: &mut ClusterStatus, spec: &ClusterSpec, feature_level: u
     } else {
         "run `khactl upgrade features`, and then "
     };
-    list.push(Problem {
-        code: codes::DEFAULTS_LACKING.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: format!("the cluster lacks these {kind}: {}", names.join(", ")),
-        advice: format!(
+    let text = format!("the cluster lacks these {kind}: {}", names.join(", "));
+    list.push(
+        Problem::new(codes::DEFAULTS_LACKING, text).with_advice(format!(
             "{first}run `khactl config defaults`, which shows what each one costs and how to \
              decline it"
-        ),
-    });
+        )),
+    );
 }
 
 #[cfg(test)]

@@ -57,16 +57,11 @@ pub fn advisories(status: &ClusterStatus) -> Vec<Problem> {
             .iter()
             .map(|(version, hosts)| format!("{version} on {}", hosts.join(", ")))
             .collect();
-        advisories.push(Problem {
-            code: codes::MIXED_VERSIONS.to_owned(),
-            host: String::new(),
-            subject: String::new(),
-            text: format!(
-                "the hosts run different versions of khad: {}",
-                versions.join("; ")
-            ),
-            advice: "finish the upgrade, one host at a time".to_owned(),
-        });
+        let text = format!(
+            "the hosts run different versions of khad: {}",
+            versions.join("; ")
+        );
+        advisories.push(Problem::new(codes::MIXED_VERSIONS, text));
     }
     if !status.hosts.is_empty() && status.feature_level < SUPPORTED_LEVEL {
         let present = status.feature_level;
@@ -79,13 +74,9 @@ pub fn advisories(status: &ClusterStatus) -> Vec<Problem> {
                 format!("level {SUPPORTED_LEVEL} is available"),
             )
         };
-        advisories.push(Problem {
-            code: codes::LEVEL_AVAILABLE.to_owned(),
-            host: String::new(),
-            subject: String::new(),
-            text: format!("the cluster is at feature level {present}, and {consequence}"),
-            advice: steps_to(status, level),
-        });
+        let text = format!("the cluster is at feature level {present}, and {consequence}");
+        let advice = steps_to(status, level);
+        advisories.push(Problem::new(codes::LEVEL_AVAILABLE, text).with_advice(advice));
     }
     advisories
 }

@@ -67,24 +67,16 @@ pub(super) fn report(
 }
 
 pub(super) fn kept_store(host: &str, path: &std::path::Path) -> Problem {
-    Problem {
-        code: codes::REPLACED_DATA.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text: format!(
-            "{} contains a Raft store that a repair quarantined",
-            crate::state::disk_usage::with_size(path)
-        ),
-        advice: "delete it once you no longer need it to find the cause".to_owned(),
-    }
+    let text = format!(
+        "{} contains a Raft store that a repair quarantined",
+        crate::state::disk_usage::with_size(path)
+    );
+    Problem::new(codes::REPLACED_DATA, text)
+        .on(host)
+        .with_advice("delete it once you no longer need it to find the cause")
 }
 
 pub(super) fn full_disk(host: &str) -> Problem {
-    Problem {
-        code: codes::RAFT_DISK_FULL.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text: "the disk with the Raft store is full: this host cannot accept cluster changes".to_owned(),
-        advice: "free disk space in khad's data directory (dataDir in khad.yaml, /var/lib/khactl by default)".to_owned(),
-    }
+    let text = "the disk with the Raft store is full: this host cannot accept cluster changes";
+    Problem::new(codes::RAFT_DISK_FULL, text).on(host)
 }

@@ -126,12 +126,12 @@ fn blockers(host: &str, findings: Vec<v1::Finding>) -> Vec<Problem> {
         .into_iter()
         .filter(|found| found.level() == Level::Blocking);
     blocking
-        .map(|found| Problem {
-            code: found.code,
-            host: host.to_owned(),
-            subject: found.check,
-            text: format!("this host cannot become a node: {}", found.finding),
-            advice: found.cure,
+        .map(|found| {
+            let text = format!("this host cannot become a node: {}", found.finding);
+            Problem::new(&found.code, text)
+                .on(host)
+                .about(found.check)
+                .with_advice(found.cure)
         })
         .collect()
 }

@@ -196,16 +196,6 @@ pub(crate) async fn confirm(
     Ok(())
 }
 
-fn problem(code: &str, host: &str, text: String, advice: String) -> Problem {
-    Problem {
-        code: code.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text,
-        advice,
-    }
-}
-
 fn publish(member: &Member, source: &'static str, problems: Vec<Problem>) {
     let view = &member.workloads.leader;
     view.send_if_modified(|view| {

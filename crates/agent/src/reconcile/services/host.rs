@@ -190,18 +190,15 @@ async fn degraded(host: &str, ports: Vec<v1::VipServiceStatus>) -> Vec<Problem> 
     for port in ports {
         for text in port.problems {
             let text = with_port_holder(text).await;
-            problems.push(Problem {
-                code: codes::SERVICE_PORT_DEGRADED.to_owned(),
-                host: host.to_owned(),
-                subject: port.service.clone(),
-                text: format!(
-                    "port {} of the Service {} at the VIP: {text}",
-                    port.port, port.service
-                ),
-                advice:
-                    "free the port on this host; for the connection limit, see docs/operating/services.md"
-                        .to_owned(),
-            });
+            let text = format!(
+                "port {} of the Service {} at the VIP: {text}",
+                port.port, port.service
+            );
+            problems.push(
+                Problem::new(codes::SERVICE_PORT_DEGRADED, text)
+                    .on(host)
+                    .about(&port.service),
+            );
         }
     }
     problems
@@ -216,11 +213,7 @@ fn refused(host: &str, status: &tonic::Status) -> Problem {
 }
 
 fn outdated(host: &str, text: String, advice: &str) -> Problem {
-    Problem {
-        code: codes::SERVICES_NOT_CURRENT.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text,
-        advice: advice.to_owned(),
-    }
+    Problem::new(codes::SERVICES_NOT_CURRENT, text)
+        .on(host)
+        .with_advice(advice)
 }

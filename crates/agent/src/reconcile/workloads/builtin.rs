@@ -123,13 +123,14 @@ async fn store_all(
     for (name, result) in results {
         match result {
             Ok(advisory) => advisories.extend(advisory),
-            Err(error) => problems.push(Problem {
-                code: codes::ADDON_NOT_STORED.to_owned(),
-                host: String::new(),
-                subject: name.to_owned(),
-                text: format!("the set {name} is not stored: {}", error.cause),
-                advice: error.advice,
-            }),
+            Err(error) => problems.push(
+                Problem::new(
+                    codes::ADDON_NOT_STORED,
+                    format!("the set {name} is not stored: {}", error.cause),
+                )
+                .about(name)
+                .with_advice(error.advice),
+            ),
         }
     }
     let complete = problems.is_empty() && !waits;
@@ -148,15 +149,10 @@ fn stored_objects(cluster: &Cluster, name: &str) -> Vec<Value> {
 }
 
 fn awaits_images(name: &str, cause: &str) -> Problem {
-    Problem {
-        code: codes::ADDON_AWAITS_IMAGES.to_owned(),
-        host: String::new(),
-        subject: name.to_owned(),
-        text: format!(
-            "{name} keeps its previous image until the nodes have their bundle's images: {cause}"
-        ),
-        advice: "it continues by itself; `khactl maintenance begin HOST` skips a node".to_owned(),
-    }
+    let text = format!(
+        "{name} keeps its previous image until the nodes have their bundle's images: {cause}"
+    );
+    Problem::new(codes::ADDON_AWAITS_IMAGES, text).about(name)
 }
 
 /// Why the nodes may lack the images of the spec's node bundle.
@@ -220,14 +216,13 @@ async fn store(
     let left_out: Vec<_> = left_out
         .map(|(object, set)| format!("{object} (set {set})"))
         .collect();
-    Ok((!left_out.is_empty()).then(|| Problem {
-        code: codes::OBJECT_NOT_OWNED.to_owned(),
-        host: String::new(),
-        subject: name.to_owned(),
-        text: format!(
+    Ok((!left_out.is_empty()).then(|| {
+        let text = format!(
             "{name} omits objects that other sets declare: {}",
             left_out.join(", ")
-        ),
-        advice: "remove these objects from those sets, or disable the add-on".to_owned(),
+        );
+        Problem::new(codes::OBJECT_NOT_OWNED, text)
+            .about(name)
+            .with_advice("remove these objects from those sets, or disable the add-on")
     }))
 }

@@ -62,45 +62,24 @@ pub(crate) fn list_pods(pods: &[String]) -> String {
 
 /// The problem of a drain that only the return or the removal of its node can finish.
 pub(crate) fn stranded(name: &str, pods: &[String]) -> Problem {
-    Problem {
-        code: codes::DRAIN_NODE_DOWN.to_owned(),
-        host: name.to_owned(),
-        subject: String::new(),
-        text: format!(
-            "{name} is not Ready, so these Pods remain on it, and may still be running: {}",
-            list_pods(pods)
-        ),
-        advice: format!(
-            "bring {name} back; or power it off and run `khactl node fence {name} --powered-off`, or `khactl remove {name} --powered-off` if it is permanently lost; both let StatefulSets replace their Pods"
-        ),
-    }
+    let text = format!(
+        "{name} is not Ready, so these Pods remain on it, and may still be running: {}",
+        list_pods(pods)
+    );
+    Problem::new(codes::DRAIN_NODE_DOWN, text).on(name)
 }
 
 /// Why a drain does not finish, given the result of [`DrainTimer::blocked`].
 fn obstacle(name: &str, remaining: Remaining, blocked: Option<String>) -> Option<Problem> {
-    let (code, cause, advice) = match (blocked, remaining.overdue) {
-        (Some(cause), _) => (
-            codes::DRAIN_BLOCKED,
-            cause,
-            "make room for the Pod on another node, or change its budget",
-        ),
-        (None, Some(cause)) => (
-            codes::DRAIN_POD_TERMINATING,
-            cause,
-            "`kubectl describe pod` and the kubelet's log show why",
-        ),
+    let (code, cause) = match (blocked, remaining.overdue) {
+        (Some(cause), _) => (codes::DRAIN_BLOCKED, cause),
+        (None, Some(cause)) => (codes::DRAIN_POD_TERMINATING, cause),
         (None, None) => {
             return (remaining.kubelet_down && remaining.pods == 0)
                 .then(|| stranded(name, &remaining.stranded));
         }
     };
-    Some(Problem {
-        code: code.to_owned(),
-        host: name.to_owned(),
-        subject: String::new(),
-        text: format!("{name} cannot be drained: {cause}"),
-        advice: format!("{advice}; the drain keeps trying"),
-    })
+    Some(Problem::new(code, format!("{name} cannot be drained: {cause}")).on(name))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

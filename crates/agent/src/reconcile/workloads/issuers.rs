@@ -51,13 +51,15 @@ pub(super) async fn run(member: &Member) {
 
 async fn problem(host: &str, entry: &OidcIssuer, environment: &Environment) -> Option<Problem> {
     let why = check(entry, environment).await.err()?;
-    Some(Problem {
-        code: codes::OIDC_ISSUER_UNREACHABLE.to_owned(),
-        host: host.to_owned(),
-        subject: entry.issuer.clone(),
-        text: format!("{host} cannot get the signing keys of the OIDC issuer {}, so logins may fail: {why}", entry.issuer),
-        advice: "check the provider, and its `issuer` and `ca` in spec.authentication.oidc; `khactl kubeconfig` still gives access".to_owned(),
-    })
+    let text = format!(
+        "{host} cannot get the signing keys of the OIDC issuer {}, so logins may fail: {why}",
+        entry.issuer
+    );
+    Some(
+        Problem::new(codes::OIDC_ISSUER_UNREACHABLE, text)
+            .on(host)
+            .about(&entry.issuer),
+    )
 }
 
 /// The error never quotes a document.

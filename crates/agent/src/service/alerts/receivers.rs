@@ -93,18 +93,16 @@ impl Receivers {
         )
         .await;
         let undelivered = self.all.iter().filter_map(|receiver| {
-            Some(Problem {
-                code: codes::ALERTS_UNDELIVERED.to_owned(),
-                host: member.cluster.record.host_name.clone(),
-                subject: receiver.field.clone(),
-                text: format!(
-                    "alerts cannot be delivered to {}: {}",
-                    receiver.field,
-                    receiver.error.as_ref()?
-                ),
-                advice: "check the URL and the receiver; khad retries at least once a minute"
-                    .to_owned(),
-            })
+            let text = format!(
+                "alerts cannot be delivered to {}: {}",
+                receiver.field,
+                receiver.error.as_ref()?
+            );
+            Some(
+                Problem::new(codes::ALERTS_UNDELIVERED, text)
+                    .on(&member.cluster.record.host_name)
+                    .about(&receiver.field),
+            )
         });
         member
             .monitoring

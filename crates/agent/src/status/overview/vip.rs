@@ -80,33 +80,26 @@ pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec
         _ => None,
     };
     if let Some((what, advice)) = weak {
-        problems.push(Problem {
-            code: codes::FENCING_WEAK.into(),
-            host: host.name.clone(),
-            subject: String::new(),
-            text: format!("fencing is weak: {what}: {}", vip.gate.reason),
-            advice: advice.into(),
-        });
+        let text = format!("fencing is weak: {what}: {}", vip.gate.reason);
+        problems.push(
+            Problem::new(codes::FENCING_WEAK, text)
+                .on(&host.name)
+                .with_advice(advice),
+        );
     }
     let delay = Delay::of(vip).filter(|delay| view.lease_ms > 0 && !delay.supports(view.lease_ms));
     if let Some(delay) = delay {
         let supported_profile = delay
             .profile()
             .map_or("no profile".to_owned(), |p| format!("profile {}", p.name()));
-        problems.push(Problem {
-            code: codes::LEASE_TOO_SHORT.into(),
-            host: host.name.clone(),
-            subject: String::new(),
-            text: format!(
-                "a lease of {} ms is too short for this host: a majority responds within {} and the lease thread wakes up \
-                 at most {} late; the host supports {supported_profile}",
-                view.lease_ms,
-                millis(delay.round_trip_us),
-                millis(delay.lateness_us)
-            ),
-            advice: "find the cause of the host or network latency, or apply a slower profile with `khactl config edit`"
-                .into(),
-        });
+        let text = format!(
+            "a lease of {} ms is too short for this host: a majority responds within {} and the \
+             lease thread wakes up at most {} late; the host supports {supported_profile}",
+            view.lease_ms,
+            millis(delay.round_trip_us),
+            millis(delay.lateness_us)
+        );
+        problems.push(Problem::new(codes::LEASE_TOO_SHORT, text).on(&host.name));
     }
     problems
 }

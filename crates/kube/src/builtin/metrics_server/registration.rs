@@ -60,28 +60,17 @@ pub(super) fn decide(spec: &ClusterSpec, manifests: &Manifests, observed: Observ
     }
     let stored = manifests.sets.get(METRICS_SERVER);
     if let Some(other) = other.filter(|_| stored.is_none_or(|set| set.objects.is_empty())) {
-        return withheld(Some(advisory(
-            codes::METRICS_API_HAS_OTHER_OWNER,
-            format!("khactl does not install metrics-server, because {other}"),
-            "delete the other metrics-server, or set `enabled: false` in spec.addons.metricsServer"
-                .to_owned(),
-        )));
+        let text = format!("khactl does not install metrics-server, because {other}");
+        let advisory = Problem::new(codes::METRICS_API_HAS_OTHER_OWNER, text);
+        return withheld(Some(advisory.about(METRICS_SERVER)));
     }
     if observed.available {
         return Decision::default();
     }
     let text = "metrics-server has no available Pod, so `kubectl top` and autoscaling do not work";
-    let advice = format!(
-        "they start to work with its first Pod; \
-         `khactl kubectl -n {SYSTEM} describe pods -l k8s-app={NAME}` shows its state"
-    );
     Decision {
         scope: Scope::Partial,
-        advisory: Some(advisory(
-            codes::METRICS_API_NOT_REGISTERED,
-            text.to_owned(),
-            advice,
-        )),
+        advisory: Some(Problem::new(codes::METRICS_API_NOT_REGISTERED, text).about(METRICS_SERVER)),
     }
 }
 
@@ -104,17 +93,5 @@ fn other_provider(manifests: &Manifests, foreign: bool) -> Option<String> {
 
 fn missing() -> Problem {
     let text = "the cluster has no metrics-server, so `kubectl top` and autoscaling do not work";
-    let advice = "add `metricsServer: {}` under spec.addons, which restarts nothing; \
-        `metricsServer: {enabled: false}` declines it";
-    advisory(codes::NO_METRICS_SERVER, text.to_owned(), advice.to_owned())
-}
-
-fn advisory(code: &str, text: String, advice: String) -> Problem {
-    Problem {
-        code: code.to_owned(),
-        host: String::new(),
-        subject: METRICS_SERVER.to_owned(),
-        text,
-        advice,
-    }
+    Problem::new(codes::NO_METRICS_SERVER, text).about(METRICS_SERVER)
 }

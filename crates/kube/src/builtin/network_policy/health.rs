@@ -9,7 +9,7 @@ use khactl_model::status::Problem;
 use super::{FORMER_RELEASE, NAME, ORIGIN, RELEASE};
 use crate::builtin::Survey;
 use crate::builtin::workload::mirrored;
-use crate::health::{Pod, how_to_add, problem};
+use crate::health::{Pod, how_to_add};
 use crate::node::{Node, pods_path};
 use crate::{Api, ApiError};
 
@@ -80,8 +80,8 @@ async fn open_node(
         let pods: Vec<Pod> = api.list(&pods_path(name)).await?;
         if pods.iter().any(Pod::runs_in_pod_network) {
             let text = format!(
-                "NetworkPolicies are not enforced for the Pods on {name}: the add-on does not \
-                 run on {} of {} Ready nodes",
+                "NetworkPolicies are not enforced for the Pods on {name}: the add-on does not run \
+                 on {} of {} Ready nodes",
                 open.len(),
                 ready.len()
             );
@@ -96,10 +96,9 @@ async fn open_node(
 }
 
 fn finding(subject: &str, text: String, advice: String) -> Problem {
-    Problem {
-        subject: subject.to_owned(),
-        ..problem(codes::NODE_STATUS_POLICY_IGNORED, "", text, advice)
-    }
+    Problem::new(codes::NODE_STATUS_POLICY_IGNORED, text)
+        .about(subject)
+        .with_advice(advice)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::refusal;
 use crate::api::escape;
-use crate::health::{known_reason, problem};
+use crate::health::known_reason;
 use crate::node::Condition;
 use crate::{Api, ApiError};
 
@@ -77,12 +77,14 @@ impl Job {
         let subject = format!("Job {namespace}/{name}");
         let text = format!("in the manifest set {set}, {subject} has failed ({reason})");
         let advice = format!(
-            "`kubectl -n {namespace} logs job/{name}` shows the log; to run the Job again, change it in the manifest and apply that, \
-             or to accept the failure, run `kubectl -n {namespace} delete job {name}`"
+            "`kubectl -n {namespace} logs job/{name}` shows the log; to run the Job again, change \
+             it in the manifest and apply that, or to accept the failure, run \
+             `kubectl -n {namespace} delete job {name}`"
         );
-        Some(Problem {
-            subject,
-            ..problem(codes::ROLLOUT_FAILING, "", text, advice)
-        })
+        Some(
+            Problem::new(codes::ROLLOUT_FAILING, text)
+                .about(subject)
+                .with_advice(advice),
+        )
     }
 }

@@ -173,34 +173,24 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
         .iter()
         .filter(|host| host.etcd.stage != EtcdStage::Absent && host.removal.is_none())
         .filter(|host| member_of(host, members).is_none())
-        .map(|host| Problem {
-            code: codes::ETCD_MEMBER_UNKNOWN.to_owned(),
-            host: host.name.clone(),
-            subject: String::new(),
-            text: format!(
+        .map(|host| {
+            let text = format!(
                 "{} is recorded as a member of etcd, and etcd has no member at {}",
                 host.name,
                 host.etcd_peer_url()
-            ),
-            advice: crate::host::etcd::damage::advice(&host.name),
+            );
+            Problem::new(codes::ETCD_MEMBER_UNKNOWN, text).on(&host.name)
         });
     let foreign = members
         .iter()
         .filter(|member| host_of(member, &hosts).is_none())
-        .map(|member| Problem {
-            code: codes::ETCD_MEMBER_FOREIGN.to_owned(),
-            host: String::new(),
-            subject: format!("{:x}", member.id),
-            text: format!(
+        .map(|member| {
+            let text = format!(
                 "etcd has a member {:x} at {} that belongs to no host",
                 member.id,
                 member.peer_urls.join(", ")
-            ),
-            advice: format!(
-                "if it is not needed, remove it with `etcdctl member remove {:x}`, using the certificates \
-                 listed under KHA3105 in docs/errors.md",
-                member.id
-            ),
+            );
+            Problem::new(codes::ETCD_MEMBER_FOREIGN, text).about(format!("{:x}", member.id))
         });
     unknown.chain(foreign).collect()
 }

@@ -26,11 +26,8 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let health = &cx.spec.balancer.health;
     failing_on
         .into_iter()
-        .map(|(backend, hosts)| Problem {
-            code: codes::BACKEND_UNHEALTHY.to_owned(),
-            host: String::new(),
-            subject: shown(cx, backend),
-            text: format!(
+        .map(|(backend, hosts)| {
+            let text = format!(
                 "the API server {} fails the health check of {}",
                 shown(cx, backend),
                 if hosts.len() == balancers {
@@ -38,12 +35,11 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
                 } else {
                     format!("the balancer of {}", hosts.join(", "))
                 }
-            ),
-            advice: format!(
-                "check that it is running and answers GET {} over {} with 200, without a client certificate",
-                health.path,
-                health.scheme.name()
-            ),
+            );
+            Problem::new(codes::BACKEND_UNHEALTHY, text)
+                .about(shown(cx, backend))
+                .fact("PATH", &health.path)
+                .fact("SCHEME", health.scheme.name())
         })
         .collect()
 }

@@ -48,13 +48,10 @@ impl Unpublished {
             ),
         };
         let name = service.key();
-        Problem {
-            code: codes::SERVICE_ADDRESS_NOT_PUBLISHED.to_owned(),
-            host: String::new(),
-            text: format!("the address in the status of the Service {name} is not set: {cause}"),
-            subject: name,
-            advice: advice.to_owned(),
-        }
+        let text = format!("the address in the status of the Service {name} is not set: {cause}");
+        Problem::new(codes::SERVICE_ADDRESS_NOT_PUBLISHED, text)
+            .about(name)
+            .with_advice(advice)
     }
 }
 
@@ -93,14 +90,10 @@ pub fn claims_on_vip<'a>(
         };
         let name = service.key();
         if list.len() < CLAIMS_MAX {
-            list.push(Problem {
-                code: codes::SERVICE_CLAIMS_VIP.to_owned(),
-                host: String::new(),
-                text: format!("the Service {name} has the VIP in {field}, so kube-proxy takes over {taken}"),
-                subject: name,
-                advice: "remove the VIP from that Service and from other load balancers' address pools, and use spec.vip.servicePorts"
-                    .to_owned(),
-            });
+            let text = format!(
+                "the Service {name} has the VIP in {field}, so kube-proxy takes over {taken}"
+            );
+            list.push(Problem::new(codes::SERVICE_CLAIMS_VIP, text).about(name));
         }
     }
     (problems, advisories)
@@ -128,16 +121,16 @@ pub fn captured_ports(
             .iter()
             .find(|pod| captures(pod, forward.port))?
             .metadata;
-        Some(Problem {
-            code: codes::SERVICE_PORT_CAPTURED.to_owned(),
-            host: host.to_owned(),
-            subject: forward.service.clone(),
-            text: format!(
-                "the Pod {}/{} has the host port {}, so it gets the clients of the Service {} while this host holds the VIP",
-                pod.namespace, pod.name, forward.port, forward.service
-            ),
-            advice: "remove the hostPort, set its hostIP to the host's own address, or move the Pod to another node".to_owned(),
-        })
+        let text = format!(
+            "the Pod {}/{} has the host port {}, so it gets the clients of the Service {} while \
+             this host holds the VIP",
+            pod.namespace, pod.name, forward.port, forward.service
+        );
+        Some(
+            Problem::new(codes::SERVICE_PORT_CAPTURED, text)
+                .on(host)
+                .about(&forward.service),
+        )
     };
     forwards.iter().filter_map(problem).collect()
 }

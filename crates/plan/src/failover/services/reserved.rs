@@ -108,15 +108,14 @@ impl ReservedPorts {
         let proxied = services.into_iter().filter(|service| service.is_proxied());
         let problems = proxied.filter_map(|service| {
             let (taken, subject) = (taken(service)?, format!("Service {}", service.key()));
-            Some(Problem {
-                code: codes::RESERVED_PORT_TAKEN.to_owned(),
-                host: String::new(),
-                text: format!("the {subject} redirects {taken}"),
-                subject,
-                advice: format!(
-                    "change its port or its external address, or delete it; {IF_BLOCKED}"
-                ),
-            })
+            let text = format!("the {subject} redirects {taken}");
+            Some(
+                Problem::new(codes::RESERVED_PORT_TAKEN, text)
+                    .about(subject)
+                    .with_advice(format!(
+                        "change its port or its external address, or delete it; {IF_BLOCKED}"
+                    )),
+            )
         });
         problems.take(CLAIMS_MAX).collect()
     }
@@ -145,15 +144,15 @@ impl ReservedPorts {
         let problems = redirecting.filter_map(|pod| {
             let (port, user) = taken(pod)?;
             let subject = format!("Pod {}/{}", pod.metadata.namespace, pod.metadata.name);
-            Some(Problem {
-                code: codes::RESERVED_PORT_TAKEN.to_owned(),
-                host: host.to_owned(),
-                text: format!("the {subject} has the host port {port}, which is for {user}"),
-                subject,
-                advice: format!(
-                    "change its hostPort, or move it to a node that is no member; {IF_BLOCKED}"
-                ),
-            })
+            let text = format!("the {subject} has the host port {port}, which is for {user}");
+            Some(
+                Problem::new(codes::RESERVED_PORT_TAKEN, text)
+                    .on(host)
+                    .about(subject)
+                    .with_advice(format!(
+                        "change its hostPort, or move it to a node that is no member; {IF_BLOCKED}"
+                    )),
+            )
         });
         problems.take(CLAIMS_MAX).collect()
     }

@@ -54,19 +54,14 @@ fn overload(host: &str, mark: &Mark<Overload>, users: &[(String, u32)]) -> Probl
             users.join(", ")
         )
     };
-    Problem {
-        code: codes::API_OVERLOADED.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text: format!(
-            "the API server is overloaded: a readiness check takes {} ms while it uses {} % of a core{}; {users}",
-            mark.fault.check_ms,
-            mark.fault.demand.cpu_ms_per_s / 10,
-            ended(mark)
-        ),
-        advice: "stop the busiest client, limit it with a FlowSchema, or lower max-requests-inflight; a restart would only move the load"
-            .to_owned(),
-    }
+    let text = format!(
+        "the API server is overloaded: a readiness check takes {} ms while it uses {} % of a \
+         core{}; {users}",
+        mark.fault.check_ms,
+        mark.fault.demand.cpu_ms_per_s / 10,
+        ended(mark)
+    );
+    Problem::new(codes::API_OVERLOADED, text).on(host)
 }
 
 fn exhausted(host: &str, usage: &Usage) -> Problem {
@@ -80,10 +75,12 @@ fn exhausted(host: &str, usage: &Usage) -> Problem {
         Usage::MEMORY => "find the largest processes with `ps aux --sort -rss`, or add memory",
         Usage::FILES if process.is_empty() => "find their owner with `lsof`, or raise fs.file-max",
         Usage::FILES => {
-            "look for a client with many connections in `ss -tnp`, or raise LimitNOFILE of khad.service"
+            "look for a client with many connections in `ss -tnp`, or raise LimitNOFILE of \
+             khad.service"
         }
         Usage::PIDS => {
-            "find their owner with `ps -eo nlwp,pid,comm --sort -nlwp`, or raise kernel.pid_max and kernel.threads-max"
+            "find their owner with `ps -eo nlwp,pid,comm --sort -nlwp`, or raise kernel.pid_max \
+             and kernel.threads-max"
         }
         Usage::CONNTRACK => {
             "find their source with `conntrack -L`, or raise net.netfilter.nf_conntrack_max"
@@ -100,13 +97,11 @@ fn exhausted(host: &str, usage: &Usage) -> Problem {
     } else {
         ""
     };
-    Problem {
-        code: codes::RESOURCE_EXHAUSTED.to_owned(),
-        host: host.to_owned(),
-        subject: format!("{process} {resource}").trim_start().to_owned(),
-        text: format!("{owner} is running out of {resource}: {used} of {limit}{unit} are in use"),
-        advice: advice.to_owned(),
-    }
+    let text = format!("{owner} is running out of {resource}: {used} of {limit}{unit} are in use");
+    Problem::new(codes::RESOURCE_EXHAUSTED, text)
+        .on(host)
+        .about(format!("{process} {resource}").trim_start())
+        .with_advice(advice)
 }
 
 /// One slow probe is not a measurement.
@@ -169,12 +164,11 @@ fn shared_faults(status: &mut ClusterStatus, health: &Health, members: usize) {
         } else {
             &mut status.advisories
         };
-        list.extend((ms >= advisory_ms).then(|| Problem {
-            code: codes::SHARED_FAULT.to_owned(),
-            host: String::new(),
-            subject: subject.to_owned(),
-            text: format!("every measured host {fault} takes {ms} ms or more"),
-            advice: advice.to_owned(),
+        list.extend((ms >= advisory_ms).then(|| {
+            let text = format!("every measured host {fault} takes {ms} ms or more");
+            Problem::new(codes::SHARED_FAULT, text)
+                .about(subject)
+                .with_advice(advice)
         }));
     }
 }
@@ -188,17 +182,11 @@ fn interruption(health: &Health) -> Option<Problem> {
         ))
     });
     let (ago_s, delay_ms) = noticed.min()?;
-    Some(Problem {
-        code: codes::LINKS_INTERRUPTED.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: format!(
-            "all links between the running members were interrupted about {ago_s} s ago: their probes took {delay_ms} ms or more"
-        ),
-        advice:
-            "check the logs of the switches that the hosts share; `khactl events` shows the effects"
-                .to_owned(),
-    })
+    let text = format!(
+        "all links between the running members were interrupted about {ago_s} s ago: their probes \
+         took {delay_ms} ms or more"
+    );
+    Some(Problem::new(codes::LINKS_INTERRUPTED, text))
 }
 
 impl Health {

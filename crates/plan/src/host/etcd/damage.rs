@@ -143,31 +143,14 @@ fn stop_outvoted(cx: &Cx<'_>) -> Plan {
 
 /// It has a code of its own, because this member's data may be the intact copy.
 fn mismatch(cx: &Cx<'_>) -> Problem {
-    Problem {
-        code: codes::ETCD_MISMATCH.to_owned(),
-        host: cx.host.name.clone(),
-        subject: String::new(),
-        text: "etcd does not start, because its data differs from that of another member; either one may be corrupt".to_owned(),
-        advice: "keep this host's data: the leader compares all members, and repairs the one that differs from a majority. See \
-            docs/recovering/repair.md, Members that differ".to_owned(),
-    }
+    let text = "etcd does not start, because its data differs from that of another member; either \
+        one may be corrupt";
+    Problem::new(codes::ETCD_MISMATCH, text).on(&cx.host.name)
 }
 
 fn damaged(cx: &Cx<'_>, cause: &str) -> Problem {
-    Problem {
-        code: codes::ETCD_DAMAGED.to_owned(),
-        host: cx.host.name.clone(),
-        subject: String::new(),
-        text: format!("the etcd member is damaged: {cause}"),
-        advice: advice(&cx.host.name),
-    }
-}
-
-/// What to do about a damaged host.
-pub(crate) fn advice(host_name: &str) -> String {
-    format!(
-        "the leader rebuilds it while a majority is healthy, or run `khactl repair {host_name}` on a healthy host"
-    )
+    let text = format!("the etcd member is damaged: {cause}");
+    Problem::new(codes::ETCD_DAMAGED, text).on(&cx.host.name)
 }
 
 #[cfg(test)]

@@ -158,19 +158,13 @@ pub fn renewal_s(not_before_s: i64, not_after_s: i64, host_id: u64) -> i64 {
 
 fn expired(cx: &Cx<'_>, files: &CertificateFiles) -> Problem {
     let name = &cx.host.name;
-    Problem {
-        code: codes::CERTIFICATE_EXPIRED.to_owned(),
-        host: name.clone(),
-        subject: files.leaf.to_string(),
-        text: format!(
-            "the certificate {} of {name} has expired: {}",
-            files.leaf, files.cert
-        ),
-        advice: format!(
-            "it is renewed as soon as there is a leader; if this persists, check the clock of {name} and run \
-             `khactl status` on another host"
-        ),
-    }
+    let text = format!(
+        "the certificate {} of {name} has expired: {}",
+        files.leaf, files.cert
+    );
+    Problem::new(codes::CERTIFICATE_EXPIRED, text)
+        .on(name)
+        .about(files.leaf)
 }
 
 /// Whether a certificate has to be renewed because its CA is no longer the active one, or because an operator has asked for it.

@@ -102,14 +102,12 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState, now_ms: i64) {
         (&mut status.problems, "")
     };
     let names: Vec<_> = left.iter().map(|key| key.name()).collect();
-    list.push(Problem {
-        code: codes::KEYS_NOT_ROTATED.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: format!(
-            "`khactl certs rotate-ca` has not rotated these keys yet: {}",
-            names.join(", ")
-        ),
-        advice: format!("{when}run `{}`", command(&left)),
-    });
+    let text = format!(
+        "`khactl certs rotate-ca` has not rotated these keys yet: {}",
+        names.join(", ")
+    );
+    list.push(
+        Problem::new(codes::KEYS_NOT_ROTATED, text)
+            .with_advice(format!("{when}run `{}`", command(&left))),
+    );
 }

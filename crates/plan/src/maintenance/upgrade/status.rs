@@ -7,22 +7,11 @@ use khactl_model::status::{ClusterStatus, Problem, UpgradeStatus};
 
 /// Adds the upgrade in progress, or the failure of the last one.
 pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
-    let found = |code: &str, text: String, advice: String| Problem {
-        code: code.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text,
-        advice,
-    };
     let (Some(upgrade), Some(to)) = (&state.upgrades.current, state.upgrade_target()) else {
         let why = &state.upgrades.last_failure;
         status.advisories.extend((!why.is_empty()).then(|| {
-            let advice = "fix the cause, then run `khactl upgrade apply` again".to_owned();
-            found(
-                codes::LAST_UPGRADE_ROLLED_BACK,
-                format!("the last upgrade was rolled back because {why}"),
-                advice,
-            )
+            let text = format!("the last upgrade was rolled back because {why}");
+            Problem::new(codes::LAST_UPGRADE_ROLLED_BACK, text)
         }));
         return;
     };
@@ -37,9 +26,12 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
                     ""
                 };
                 let advice = format!(
-                    "fix the cause, then run `khactl operation resume {id}`{replace}; see docs/operating/upgrades.md"
+                    "fix the cause, then run `khactl operation resume {id}`{replace}; see \
+                     docs/operating/upgrades.md"
                 );
-                Problem { subject: record.kind.as_str().to_owned(), ..found(codes::OPERATION_HALTED, text, advice) }
+                Problem::new(codes::OPERATION_HALTED, text)
+                    .about(record.kind.as_str())
+                    .with_advice(advice)
             }));
             "paused"
         }
@@ -51,11 +43,9 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
                 to.kubernetes,
                 minor_of(&from.kubernetes)
             );
-            let advice = "run `khactl upgrade finalize` to commit it, or `khactl upgrade rollback`"
-                .to_owned();
             status
                 .advisories
-                .push(found(codes::AWAITS_FINALIZE, text, advice));
+                .push(Problem::new(codes::AWAITS_FINALIZE, text));
             "awaiting-finalize"
         }
         None => {
@@ -66,7 +56,7 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
             let text = format!("the upgrade to {} was interrupted", to.bundle);
             status
                 .problems
-                .push(found(codes::UPGRADE_INTERRUPTED, text, advice));
+                .push(Problem::new(codes::UPGRADE_INTERRUPTED, text).with_advice(advice));
             "interrupted"
         }
     };

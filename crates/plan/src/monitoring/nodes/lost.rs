@@ -28,27 +28,19 @@ impl NodesView<'_> {
         } else {
             "its Pods stay in their Services until Kubernetes notices"
         };
-        self.is_lost(name).then(|| Problem {
-            code: codes::NODE_STATUS_LOST.to_owned(),
-            host: name.to_owned(),
-            subject: String::new(),
-            text: format!(
+        self.is_lost(name).then(|| {
+            let text = format!(
                 "it is lost: no member reaches {} by ping or on 10250/tcp; {consequence}",
                 record.address
-            ),
-            advice: "check the host's power and network; it returns to service by itself"
-                .to_owned(),
+            );
+            Problem::new(codes::NODE_STATUS_LOST, text).on(name)
         })
     }
 
     pub(super) fn mass_loss_problem(&self) -> Option<Problem> {
-        self.facts.mass_loss.then(|| Problem {
-            code: codes::NODE_STATUS_MASS_LOSS.to_owned(),
-            host: String::new(),
-            subject: String::new(),
-            text: mass_loss_text(self.facts.reach.values()),
-            advice: "check the switches, routes and firewalls between the members and the nodes"
-                .to_owned(),
+        self.facts.mass_loss.then(|| {
+            let text = mass_loss_text(self.facts.reach.values());
+            Problem::new(codes::NODE_STATUS_MASS_LOSS, text)
         })
     }
 

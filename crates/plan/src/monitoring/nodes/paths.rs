@@ -12,13 +12,6 @@ use khactl_model::status::Problem;
 
 use super::{NodesView, Phase};
 
-/// The codes of the problems that this assessment finds.
-pub(super) const PATH_CODES: [&str; 3] = [
-    codes::OVERLAY_PORT_BLOCKED,
-    codes::OVERLAY_HOST_UNREACHABLE,
-    codes::OVERLAY_PATH_MTU,
-];
-
 const LISTED_MAX: usize = 20;
 
 /// Two hosts, in the order of their names.
@@ -249,14 +242,12 @@ fn problem(host: &str, subject: &str, scope: &str, mut probes: Vec<Probe<'_>>) -
             (codes::OVERLAY_PATH_MTU, "has too small a path MTU", advice)
         }
     };
-    Problem {
-        code: code.to_owned(),
-        host: host.to_owned(),
-        subject: subject.to_owned(),
-        text: format!(
-            "the pod network {fault} {scope}: from {from} to {to}, {}",
-            probe.detail()
-        ),
-        advice,
-    }
+    let text = format!(
+        "the pod network {fault} {scope}: from {from} to {to}, {}",
+        probe.detail()
+    );
+    Problem::new(code, text)
+        .on(host)
+        .about(subject)
+        .with_advice(advice)
 }

@@ -1,8 +1,8 @@
 //! The problems of nodes. Their number does not grow with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
 
+use khactl_errors::problem::Known;
 use khactl_errors::{codes, counted};
 use khactl_model::nodes::NodeReport;
 use khactl_model::spec::{NodesSpec, PodNetwork};
@@ -10,48 +10,12 @@ use khactl_model::state::Held;
 use khactl_model::status::states;
 use khactl_model::status::{ClusterStatus, Problem};
 
-use super::{NodesView, PATH_CODES, Paths, Phase, field};
+use super::{NodesView, Paths, Phase, field};
 use crate::nodes::has_kubelet;
 use crate::version;
 
 const PER_CODE_MAX: usize = 10;
 const EXPIRY_MS: i64 = 30 * 86_400_000;
-/// A join or a reboot does not explain these problems, so they are shown meanwhile.
-const NEVER_TRANSIENT: &[&str] = &[
-    codes::REBOOT_COMMAND_FAILED,
-    codes::NODE_HOST_SWAP,
-    codes::NODE_HOST_CGROUPS,
-    codes::NODE_HOST_MODULE,
-];
-
-static NODE_CODES: LazyLock<BTreeSet<&'static str>> = LazyLock::new(|| {
-    let prefixes = [
-        "NODE_BUNDLE_",
-        "NODE_HOST_",
-        "NODE_SERVICE_",
-        "NODE_STATUS_",
-        "OVERLAY_",
-    ];
-    codes::entries()
-        .filter(|entry| {
-            prefixes
-                .iter()
-                .any(|prefix| entry.name.starts_with(*prefix))
-        })
-        .map(|entry| entry.code)
-        // Members without a kubelet report these too.
-        .chain([
-            codes::SERVICE_RANGE_OVERLAPS,
-            codes::NAME_SERVER_IN_CLUSTER_RANGE,
-            codes::CANNOT_CLOSE_SOCKETS,
-            codes::REBOOT_COMMAND_FAILED,
-        ])
-        .collect()
-});
-
-pub(in crate::monitoring) fn is_node_code(code: &str) -> bool {
-    NODE_CODES.contains(code)
-}
 
 /// Which problems of nodes a status could not show. Their alerts must not resolve.
 #[derive(Debug, Default)]
@@ -66,16 +30,17 @@ pub struct Coverage {
 impl Coverage {
     /// Whether the status would show this problem if it still existed.
     pub fn covers(&self, problem: &Problem) -> bool {
-        if self.lacks_objects && problem.code == codes::NODE_STATUS_UNREACHED {
+        let declared = problem.declared();
+        if self.lacks_objects && declared.known == Known::NodeObjects {
             return false;
         }
         let is_unprobed = |name: &String| self.unprobed.contains(name);
-        if PATH_CODES.contains(&problem.code.as_str())
+        if declared.known == Known::Paths
             && (is_unprobed(&problem.host) || is_unprobed(&problem.subject))
         {
             return false;
         }
-        !(is_node_code(&problem.code) && self.hidden_hosts.contains(&problem.host))
+        !(declared.is_of_nodes() && self.hidden_hosts.contains(&problem.host))
     }
 }
 
@@ -93,12 +58,11 @@ pub(super) fn add(
     }
     found.extend(super::pools::problems(view, spec));
     if view.is_settled() && view.facts.configs.base.is_none() {
-        found.push(problem(
-            codes::NODE_STATUS_NO_BUNDLE,
-            "",
-            format!("the leader lacks the node bundle {}, so no node can join or be updated", spec.bundle),
-            "it fetches the bundle from any member that has it; if none does, run `khactl bundle import` on a member",
-        ));
+        let text = format!(
+            "the leader lacks the node bundle {}, so no node can join or be updated",
+            spec.bundle
+        );
+        found.push(Problem::new(codes::NODE_STATUS_NO_BUNDLE, text));
     }
     let held = Held::nodes(view.state);
     for (name, record) in &view.state.nodes.records {
@@ -122,7 +86,7 @@ pub(super) fn add(
         if is_starting {
             let report = view.facts.report(name, view.boot_ms);
             let problems = report.into_iter().flat_map(|report| &report.problems);
-            let lasting = problems.filter(|own| NEVER_TRANSIENT.contains(&own.code.as_str()));
+            let lasting = problems.filter(|own| own.declared().lasting);
             found.extend(lasting.map(|own| reported(name, own)));
             continue;
         }
@@ -138,17 +102,11 @@ pub(super) fn add(
                 found.push(not_ready(view, spec, name, report));
             }
         } else if phase == Phase::Silent {
-            let advice = format!(
-                "check that {} is up and reaches the members on port 9443, and run `systemctl status khanode` there. If the host is \
-                 permanently lost, run `khactl remove {name}`",
-                record.address
+            found.push(
+                Problem::new(codes::NODE_STATUS_SILENT, "its node agent is not reporting")
+                    .on(name)
+                    .fact("ADDRESS", record.address),
             );
-            found.push(problem(
-                codes::NODE_STATUS_SILENT,
-                name,
-                "its node agent is not reporting",
-                advice,
-            ));
         }
     }
     if spec.network == PodNetwork::Builtin {
@@ -169,14 +127,11 @@ pub(super) fn add(
         .filter(|(_, count)| *count > PER_CODE_MAX)
     {
         let more = counted(count - PER_CODE_MAX, "more problem", "more problems");
-        let advice =
-            "look for a common cause; `khactl node list` and `kubectl get nodes` show every node";
-        status.problems.push(problem(
-            &code,
-            "",
-            format!("nodes have {more} with this code"),
-            advice,
-        ));
+        let advice = "look for a common cause; `khactl node list` and `kubectl get nodes` show \
+            every node";
+        status.problems.push(
+            Problem::new(&code, format!("nodes have {more} with this code")).with_advice(advice),
+        );
     }
     Coverage {
         hidden_hosts,
@@ -185,28 +140,11 @@ pub(super) fn add(
     }
 }
 
-fn problem(code: &str, host: &str, text: impl Into<String>, advice: impl Into<String>) -> Problem {
-    Problem {
-        code: code.to_owned(),
-        host: host.to_owned(),
-        subject: String::new(),
-        text: text.into(),
-        advice: advice.into(),
-    }
-}
-
 fn held_kubelet(name: &str) -> Problem {
-    problem(
-        codes::NODE_STATUS_KUBELET_HELD,
-        name,
-        "its kubelet is held after a restore or a recovery, because a StatefulSet's Pod on its disk may have a successor on another \
-         node. Meanwhile, Kubernetes evicts no Pods from lost nodes",
-        format!(
-            "it starts once every other node has reported no successor, or is fenced or removed. That takes up to a minute; \
-             otherwise {} names the nodes and the commands",
-            codes::NODE_FENCE_AWAITS_RESTORE
-        ),
-    )
+    let text = "its kubelet is held after a restore or a recovery, because a StatefulSet's Pod on \
+        its disk may have a successor on another node. Meanwhile, Kubernetes evicts no Pods from \
+        lost nodes";
+    Problem::new(codes::NODE_STATUS_KUBELET_HELD, text).on(name)
 }
 
 fn of_report(name: &str, report: &NodeReport, wall_ms: i64) -> Vec<Problem> {
@@ -224,24 +162,16 @@ fn of_report(name: &str, report: &NodeReport, wall_ms: i64) -> Vec<Problem> {
         } else {
             "expires within 30 days"
         };
-        found.push(problem(
-            codes::NODE_STATUS_CERTIFICATE,
-            name,
-            format!("a certificate of the node {when}"),
-            "check its clock, and see `journalctl -u khanode` there for why the renewal fails",
-        ));
+        let text = format!("a certificate of the node {when}");
+        found.push(Problem::new(codes::NODE_STATUS_CERTIFICATE, text).on(name));
     }
     let own = env!("CARGO_PKG_VERSION");
     if is_too_old(&report.version, own) {
-        found.push(problem(
-            codes::NODE_STATUS_AGENT_TOO_OLD,
-            name,
-            format!(
-                "its node agent runs {}, more than one release behind the leader's {own}",
-                field(&report.version)
-            ),
-            "upgrade the khactl package there",
-        ));
+        let text = format!(
+            "its node agent runs {}, more than one release behind the leader's {own}",
+            field(&report.version)
+        );
+        found.push(Problem::new(codes::NODE_STATUS_AGENT_TOO_OLD, text).on(name));
     }
     found
 }
@@ -249,23 +179,19 @@ fn of_report(name: &str, report: &NodeReport, wall_ms: i64) -> Vec<Problem> {
 fn ignores_network(spec: &NodesSpec, name: &str, report: &NodeReport) -> Option<Problem> {
     let blocks = spec.block_external == Some(true) && spec.network == PodNetwork::Builtin;
     (blocks && !report.blocks_external).then(|| {
-        problem(
-            codes::OVERLAY_FIELD_IGNORED,
-            name,
-            format!(
-                "its node agent runs {}, which ignores spec.nodes.blockExternal, so other \
-                 machines can reach every Pod through it",
-                field(&report.version)
-            ),
-            "upgrade the khactl package there",
-        )
+        let text = format!(
+            "its node agent runs {}, which ignores spec.nodes.blockExternal, so other machines \
+             can reach every Pod through it",
+            field(&report.version)
+        );
+        Problem::new(codes::OVERLAY_FIELD_IGNORED, text).on(name)
     })
 }
 
 /// A node may use only the codes of nodes: decisions about etcd's data depend on others, and each code is a metric series.
 pub(super) fn reported(name: &str, own: &Problem) -> Problem {
     let printable = |text: &str| text.replace(char::is_control, " ");
-    let (code, subject) = if is_node_code(&own.code) {
+    let (code, subject) = if own.declared().is_of_nodes() {
         (own.code.as_str(), own.subject.clone())
     } else {
         (
@@ -273,10 +199,10 @@ pub(super) fn reported(name: &str, own: &Problem) -> Problem {
             format!("{} {}", own.code, own.subject),
         )
     };
-    Problem {
-        subject: printable(subject.trim()),
-        ..problem(code, name, printable(&own.text), printable(&own.advice))
-    }
+    Problem::new(code, printable(&own.text))
+        .on(name)
+        .about(printable(subject.trim()))
+        .with_advice(printable(&own.advice))
 }
 
 /// The first release of a major version cannot know the last of the one before, and accepts all of them.
@@ -320,7 +246,9 @@ fn not_ready(view: &NodesView<'_>, spec: &NodesSpec, name: &str, report: &NodeRe
             format!("see `kubectl describe node {name}`"),
         )
     };
-    problem(codes::NODE_STATUS_NOT_READY, name, text, advice)
+    Problem::new(codes::NODE_STATUS_NOT_READY, text)
+        .on(name)
+        .with_advice(advice)
 }
 
 fn unreached(view: &NodesView<'_>) -> Vec<Problem> {
@@ -359,7 +287,11 @@ fn unreached(view: &NodesView<'_>) -> Vec<Problem> {
             _ => continue,
         };
         let text = format!("the built-in network does not reach its Pods: {cause}");
-        found.push(problem(codes::NODE_STATUS_UNREACHED, name, text, advice));
+        found.push(
+            Problem::new(codes::NODE_STATUS_UNREACHED, text)
+                .on(name)
+                .with_advice(advice),
+        );
     }
     found
 }

@@ -115,14 +115,8 @@ impl View<'_> {
 /// The advisory for a spec that powers nodes off, but not on.
 pub fn advisory(spec: &ClusterSpec) -> Option<Problem> {
     let settings = spec.nodes.as_ref()?.fencing.as_ref()?;
-    settings.power_on_command.is_none().then(|| Problem {
-        code: codes::NODE_FENCE_NO_POWER_ON.to_owned(),
-        host: String::new(),
-        subject: String::new(),
-        text: "a node that is fenced automatically stays off until an operator powers it on"
-            .to_owned(),
-        advice: "add `powerOnCommand` under spec.nodes.fencing; with the packaged agent, it is \
-                 `[/usr/bin/khactl-fence-agent, \"on\"]`"
-            .to_owned(),
+    settings.power_on_command.is_none().then(|| {
+        let text = "a node that is fenced automatically stays off until an operator powers it on";
+        Problem::new(codes::NODE_FENCE_NO_POWER_ON, text)
     })
 }

@@ -6,14 +6,14 @@ use khactl_model::automation::{Permit, kind};
 use khactl_model::event::{self, Event};
 use khactl_model::spec::ClusterSpec;
 use khactl_model::state::{FenceCommand, FenceStage};
+use khactl_model::status::Problem;
 use khactl_plan::nodes::fencing::{AT_LIMIT, Leases, Verdict};
 use khactl_plan::operation::fencing::obstacle;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
-    CONTEXT, POLL_INTERVAL, actor, begin, cancel, client, confirm, next_pass, problem, publish,
-    with_view,
+    CONTEXT, POLL_INTERVAL, actor, begin, cancel, client, confirm, next_pass, publish, with_view,
 };
 use crate::nodes::fence_command::Job;
 use crate::reconcile::leader_loop::with_cluster_cx;
@@ -112,15 +112,14 @@ fn drop_refused(member: &Member, spec: &ClusterSpec, leases: &Leases, lost: &mut
         let Verdict::Refused(cause) = verdict(member, spec, name, leases) else {
             return true;
         };
-        let is_overdue = with_view(member, spec, |view| view.unreachable_ms(name) >= Some(view.delay_ms()));
+        let is_overdue = with_view(member, spec, |view| {
+            view.unreachable_ms(name) >= Some(view.delay_ms())
+        });
         if is_overdue && cause == PAUSED {
             let _refused = member.permit(kind::FenceNode, name, "no member reaches it");
         } else if is_overdue && cause == AT_LIMIT && problems.len() < WATCHED_MAX {
             let text = format!("it is lost, and is not fenced, because {cause}");
-            let advice = format!(
-                "power on or remove a fenced node; if this one is certainly off, run `khactl node fence {name} --powered-off`"
-            );
-            problems.push(problem(codes::NODE_FENCE_AT_LIMIT, name, text, advice));
+            problems.push(Problem::new(codes::NODE_FENCE_AT_LIMIT, text).on(name));
         }
         false
     });
@@ -244,15 +243,8 @@ fn failed(member: &Member, name: &str, cause: String, before: Option<&Failure>) 
 
 fn report(member: &Member, failures: &BTreeMap<String, Failure>) {
     let problems = failures.iter().take(WATCHED_MAX).map(|(name, failure)| {
-        problem(
-            codes::NODE_FENCE_COMMAND_FAILED,
-            name,
-            format!("it is lost, and was not fenced: {}", failure.cause),
-            format!(
-                "the leader tries again; run `khactl node check-fencing {name}`, or, if the node is certainly off, \
-                 `khactl node fence {name} --powered-off`"
-            ),
-        )
+        let text = format!("it is lost, and was not fenced: {}", failure.cause);
+        Problem::new(codes::NODE_FENCE_COMMAND_FAILED, text).on(name)
     });
     publish(member, SOURCE, problems.collect());
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::{BEGIN_TIMEOUT, cancel, client, next_pass, problem, propose, publish, with_view};
+use super::{BEGIN_TIMEOUT, cancel, client, next_pass, propose, publish, with_view};
 use crate::pki::api_client::api_at;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
@@ -268,5 +268,7 @@ fn describe(member: &Member, spec: &ClusterSpec, name: &str, progress: &Progress
             "check that every API server and etcd member is ready".to_owned(),
         )
     };
-    problem(codes::NODE_FENCE_ACTIVE, name, text.to_owned(), advice)
+    Problem::new(codes::NODE_FENCE_ACTIVE, text)
+        .on(name)
+        .with_advice(advice)
 }

@@ -14,7 +14,7 @@ use khactl_plan::spec::encryption::storage_prefix;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{POLL_INTERVAL, actor, client, problem, propose, publish, with_view};
+use super::{POLL_INTERVAL, actor, client, propose, publish, with_view};
 use crate::backup::stateful_pods;
 use crate::error::{AgentError, host_error};
 use crate::pki::notes;
@@ -97,7 +97,7 @@ async fn prune(member: &Member, spec: &ValidSpec, restore: UnsettledRestore) {
                 publish(
                     member,
                     SOURCE,
-                    vec![problem(codes::NODE_FENCE_AWAITS_RESTORE, "", text, advice)],
+                    vec![Problem::new(codes::NODE_FENCE_AWAITS_RESTORE, text).with_advice(advice)],
                 );
             }
             _ => {}
@@ -229,13 +229,13 @@ fn problems(progress: &CatchUp, view: &View<'_>) -> Vec<Problem> {
     waiting
         .map(|(subject, names, advice)| {
             let text = format!(
-                "StatefulSets get no new Pods, because these {subject} may still run Pods from before the restore or recovery: {}",
+                "StatefulSets get no new Pods, because these {subject} may still run Pods from \
+                 before the restore or recovery: {}",
                 list_pods(&names)
             );
-            Problem {
-                subject: subject.to_owned(),
-                ..problem(codes::NODE_FENCE_AWAITS_RESTORE, "", text, advice.to_owned())
-            }
+            Problem::new(codes::NODE_FENCE_AWAITS_RESTORE, text)
+                .about(subject)
+                .with_advice(advice)
         })
         .collect()
 }

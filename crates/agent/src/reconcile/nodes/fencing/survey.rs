@@ -7,7 +7,7 @@ use khactl_model::status::Problem;
 use khactl_plan::nodes::fencing::{LOSS_MS, Leases, Verdict};
 use std::collections::BTreeMap;
 
-use super::{client, next_pass, problem, publish, verdict, with_view};
+use super::{client, next_pass, publish, verdict, with_view};
 use crate::reconcile::workloads::drains::list_pods;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
@@ -74,5 +74,7 @@ fn stuck(member: &Member, spec: &ClusterSpec, name: &str, pods: &[String]) -> Pr
         "no member reaches it, and these Pods are stuck there: {}",
         list_pods(pods)
     );
-    problem(codes::NODE_FENCE_PODS_STUCK, name, text, advice)
+    Problem::new(codes::NODE_FENCE_PODS_STUCK, text)
+        .on(name)
+        .with_advice(advice)
 }

@@ -7,9 +7,10 @@ use khactl_kube::fencing::Node;
 use khactl_kube::fencing::unfenced::Pods;
 use khactl_model::automation::kind;
 use khactl_model::command::{Command, SealedSecret};
-use khactl_plan::nodes::unfenced::{Risk, is_unfenced, names, note_name, release_advice};
+use khactl_model::status::Problem;
+use khactl_plan::nodes::unfenced::{Risk, is_unfenced, names, note_name};
 
-use super::{POLL_INTERVAL, client, problem, propose, publish};
+use super::{POLL_INTERVAL, client, propose, publish};
 use crate::error::AgentError;
 use crate::pki::issue;
 use crate::reconcile::workloads::drains::list_pods;
@@ -52,8 +53,7 @@ pub(super) async fn run(member: &Member) {
                 "it was removed without a fence, so its stateful Pods are not replaced; {}",
                 risk.describe(name)
             );
-            let advice = release_advice(name);
-            problems.push(problem(codes::REMOVED_UNFENCED, name, text, advice));
+            problems.push(Problem::new(codes::REMOVED_UNFENCED, text).on(name));
         }
         publish(member, "unfenced", problems);
         (known, next_ms) = (unfenced, time::boot_ms() + PASS_INTERVAL_MS);
