@@ -69,8 +69,8 @@ struct State {
     /// Its connections were reset because it fails or is evicted while another backend is healthy.
     cut_off: bool,
     last_reset: Option<LastReset>,
-    is_spared: bool,
-    is_burdened: bool,
+    is_exempt: bool,
+    is_overloaded: bool,
     /// The connections that the latest hang of another backend has displaced.
     displaced: Arc<Group>,
     /// Those of earlier hangs, which are reset only together with all others.
@@ -154,8 +154,8 @@ impl Backend {
                 record: CheckHistory::default(),
                 cut_off: false,
                 last_reset: None,
-                is_spared: false,
-                is_burdened: false,
+                is_exempt: false,
+                is_overloaded: false,
                 displaced: Arc::default(),
                 settled: Vec::new(),
                 suspicion: Suspicion::default(),
@@ -198,8 +198,8 @@ impl Backend {
         }
     }
 
-    pub(crate) fn set_spared(&self, is_spared: bool) {
-        self.state().is_spared = is_spared;
+    pub(crate) fn set_exempt(&self, is_exempt: bool) {
+        self.state().is_exempt = is_exempt;
     }
 
     /// An unhealthy backend's connections are reset when its history says so, and an evicted one's once another is available. Returns
@@ -209,11 +209,11 @@ impl Backend {
         let at = monotonic();
         let connections = self.counters.open.load(Ordering::Relaxed);
         if connections > 0 && state.health.is_unhealthy() {
-            let is_spared = state.is_spared;
-            state.record.note_hang(is_spared, at);
+            let is_exempt = state.is_exempt;
+            state.record.note_hang(is_exempt, at);
         }
         let is_evicted = state.config.evicted && state.config.draining && any_available;
-        let failed = state.record.reset(state.is_spared, peers, at);
+        let failed = state.record.reset(state.is_exempt, peers, at);
         let reset = failed
             .filter(|_| state.health.is_unhealthy())
             .or(is_evicted.then_some(Reset::Evicted));
@@ -372,15 +372,15 @@ impl Backend {
             || state.config.draining
             || !state.record.is_busy(true, monotonic());
         if state.health.is_unhealthy() && !keeps {
-            self.cut_group(&mut state, ClientKind::Local, Reset::Crowded);
+            self.cut_group(&mut state, ClientKind::Local, Reset::Congested);
         }
     }
 
-    /// Returns whether the backend has just become burdened and has displaced clients. The caller then returns them.
-    pub(crate) fn becomes_burdened(&self, is_burdened: bool) -> bool {
+    /// Returns whether the backend has just become overloaded and has displaced clients. The caller then returns them.
+    pub(crate) fn becomes_overloaded(&self, is_overloaded: bool) -> bool {
         let mut state = self.state();
-        let was_burdened = std::mem::replace(&mut state.is_burdened, is_burdened);
-        is_burdened && !was_burdened && state.displaced.open.load(Ordering::Relaxed) > 0
+        let was_overloaded = std::mem::replace(&mut state.is_overloaded, is_overloaded);
+        is_overloaded && !was_overloaded && state.displaced.open.load(Ordering::Relaxed) > 0
     }
 
     /// Keeps the clients that are displaced now from being returned after a later hang.
@@ -424,7 +424,7 @@ impl Backend {
         let state = self.state();
         BackendStatus {
             backend: state.config.clone(),
-            busy: state.health.is_unhealthy() && state.record.is_busy(state.is_spared, monotonic()),
+            busy: state.health.is_unhealthy() && state.record.is_busy(state.is_exempt, monotonic()),
             last_reset: state.last_reset.clone(),
             healthy: state.health.is_healthy(),
             suspect: state.suspicion.is_suspect(),
@@ -522,7 +522,7 @@ mod tests {
             backend.settle_displaced_clients();
         }
         assert_eq!(backend.state().settled.len(), 1);
-        assert!(!backend.becomes_burdened(true));
+        assert!(!backend.becomes_overloaded(true));
 
         let latest = Choice::of(&backend, ClientKind::Displaced);
         let _latest = Open::count(&latest);
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_verdict_of_a_burden_resets_only_the_displaced_clients_and_only_once() {
+    fn a_wrong_verdict_of_overload_resets_only_the_displaced_clients_and_only_once() {
         let backend = backend();
         let kinds = [
             ClientKind::Ordinary,
@@ -549,13 +549,13 @@ mod tests {
                 .map(|choice| choice.cut.has_changed().unwrap())
         };
         let _others = [&choices[0], &choices[1]].map(Open::count);
-        assert!(!backend.becomes_burdened(true) && !backend.becomes_burdened(false));
+        assert!(!backend.becomes_overloaded(true) && !backend.becomes_overloaded(false));
 
         let _displaced = Open::count(&choices[2]);
-        assert!(backend.becomes_burdened(true));
+        assert!(backend.becomes_overloaded(true));
         backend.return_displaced_clients();
         assert_eq!(are_cut(), [false, false, true]);
-        assert!(!backend.becomes_burdened(true));
+        assert!(!backend.becomes_overloaded(true));
         backend.cut();
         assert_eq!(are_cut(), [true; 3]);
     }

@@ -23,8 +23,8 @@ use crate::retry_history::RetryHistory;
 use crate::suspension::{OnClosed, Suspensions};
 use crate::task::BalancerTask;
 
-/// For how long the list of spared backends applies without a sign of life from its source.
-const SPARED_FOR: Duration = Duration::from_secs(10);
+/// For how long the list of exempt backends applies without a sign of life from its source.
+const EXEMPT_FOR: Duration = Duration::from_secs(10);
 /// For how long displaced clients may take to reconnect. Round robin would send many of them back to the backend that they left.
 const LEVELING_FOR: Duration = Duration::from_secs(3);
 
@@ -76,7 +76,7 @@ struct Current {
     proxy_protocol: bool,
     has_nodes: bool,
     /// On CLOCK_MONOTONIC.
-    spared_until: Duration,
+    exempt_until: Duration,
     /// Until then, new connections go to the backend that has the fewest. On CLOCK_MONOTONIC.
     leveling_until: Duration,
     /// A backend hangs, so new clients count as displaced.
@@ -127,9 +127,9 @@ impl Balancer {
         });
     }
 
-    /// Confirms that the list of spared backends is still kept up to date.
-    pub fn renew_spared(&self) {
-        self.shared.current().spared_until = monotonic() + SPARED_FOR;
+    /// Confirms that the list of exempt backends is still kept up to date.
+    pub fn renew_exempt(&self) {
+        self.shared.current().exempt_until = monotonic() + EXEMPT_FOR;
     }
 
     /// Changes the number of descriptors that this balancer may use.
@@ -227,7 +227,7 @@ impl Shared {
         backends: Vec<Arc<Backend>>,
     ) -> Vec<Arc<Backend>> {
         let mut current = self.current();
-        current.spared_until = monotonic() + SPARED_FOR;
+        current.exempt_until = monotonic() + EXEMPT_FOR;
         current.method = config.method;
         current.backends_speak_tls = config.health.scheme.is_tls();
         current.proxy_protocol = config.proxy_protocol;
@@ -371,12 +371,13 @@ impl Shared {
             let all: Vec<Peer> = backends.iter().map(peer).collect();
             self.follow_hangs(&backends);
             let any_available = backends.iter().any(|backend| backend.is_available());
-            let spares = monotonic() < self.current().spared_until;
+            let lists_apply = monotonic() < self.current().exempt_until;
             let has_local = std::iter::zip(&backends, &all)
                 .any(|(backend, peer)| peer.is_local && backend.is_available());
             for (index, backend) in backends.iter().enumerate() {
-                backend
-                    .set_spared(spares && self.config.borrow().spared.contains(&backend.address()));
+                backend.set_exempt(
+                    lists_apply && self.config.borrow().exempt.contains(&backend.address()),
+                );
                 let peers = [&all[..index], &all[index + 1..]].concat();
                 if backend.begins_cut_off(&peers, any_available) {
                     // Its clients reconnect at once, and must already count as displaced then.
@@ -384,17 +385,17 @@ impl Shared {
                     self.clients.note_cut(monotonic());
                     backend.cut();
                 }
-                let is_crowded = self.config.borrow().crowded.contains(&backend.address());
-                if is_crowded && spares && has_local {
+                let is_congested = self.config.borrow().congested.contains(&backend.address());
+                if is_congested && lists_apply && has_local {
                     backend.return_local_clients();
                 }
-                let is_burdened = self.config.borrow().burdened.contains(&backend.address());
+                let is_overloaded = self.config.borrow().overloaded.contains(&backend.address());
                 let has_recovered_peer = std::iter::zip(&backends, &all).any(|(other, peer)| {
                     !Arc::ptr_eq(other, backend)
                         && other.is_available()
                         && peer.history.has_hung_lately(monotonic())
                 });
-                if backend.becomes_burdened(is_burdened && spares && has_recovered_peer) {
+                if backend.becomes_overloaded(is_overloaded && lists_apply && has_recovered_peer) {
                     self.clients.note_cut(monotonic());
                     self.current().leveling_until = monotonic() + LEVELING_FOR;
                     backend.return_displaced_clients();

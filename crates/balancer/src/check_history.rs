@@ -62,7 +62,7 @@ pub enum Reset {
     /// The configuration asks for it.
     Evicted,
     /// It is slow, and loses only its loopback clients, which return to the preferred backend.
-    Crowded,
+    Congested,
     /// It is busy, and loses only the clients that came during the latest hang of another backend.
     Displaced,
     /// It is stopping, and has had the time to finish its requests.
@@ -142,8 +142,8 @@ impl CheckHistory {
 
     /// Records a hang if this unhealthy backend is silent, and not only slow. Its clients then leave it, because either the balancer
     /// resets them or khad restarts the server.
-    pub fn note_hang(&mut self, is_spared: bool, now: Duration) {
-        if self.failure == Some(Failure::Silent) && !self.is_busy(is_spared, now) {
+    pub fn note_hang(&mut self, is_exempt: bool, now: Duration) {
+        if self.failure == Some(Failure::Silent) && !self.is_busy(is_exempt, now) {
             self.displaces_until = Duration::MAX;
         }
     }
@@ -163,27 +163,27 @@ impl CheckHistory {
         self.refused_at.is_some_and(|at| now < at + START_TIME)
     }
 
-    /// Whether this unhealthy backend is only slow. `is_spared` is that of its configuration.
-    pub fn is_busy(&self, is_spared: bool, now: Duration) -> bool {
+    /// Whether this unhealthy backend is only slow. `is_exempt` is that of its configuration.
+    pub fn is_busy(&self, is_exempt: bool, now: Duration) -> bool {
         match self.failure {
             None => true,
             Some(Failure::Silent | Failure::Busy) => {
-                is_spared || self.busy_at.is_some_and(|at| now < at + BUSY_GRACE)
+                is_exempt || self.busy_at.is_some_and(|at| now < at + BUSY_GRACE)
             }
-            Some(Failure::NotReady) => is_spared,
+            Some(Failure::NotReady) => is_exempt,
             Some(_) => false,
         }
     }
 
     /// Why the connections of this unhealthy backend are to be reset, if they are.
-    pub fn reset(&self, is_spared: bool, peers: &[Peer], now: Duration) -> Option<Reset> {
+    pub fn reset(&self, is_exempt: bool, peers: &[Peer], now: Duration) -> Option<Reset> {
         if !peers
             .iter()
             .any(|peer| peer.is_healthy && self.fails_alone(&peer.history))
         {
             return None;
         }
-        if is_spared && self.is_finishing(now) {
+        if is_exempt && self.is_finishing(now) {
             return None;
         }
         if let Some(since) = self.shutdown {
@@ -192,10 +192,10 @@ impl CheckHistory {
         match self.failure? {
             Failure::Declined => None,
             Failure::Refused | Failure::Broken => Some(Reset::Dead),
-            Failure::Unreachable => (self.is_unreachable_alone(is_spared, peers)
+            Failure::Unreachable => (self.is_unreachable_alone(is_exempt, peers)
                 || now >= self.changed_at + ISOLATION_GRACE)
                 .then_some(Reset::Dead),
-            _ => (!self.is_busy(is_spared, now)).then_some(Reset::Stalled),
+            _ => (!self.is_busy(is_exempt, now)).then_some(Reset::Stalled),
         }
     }
 
@@ -215,14 +215,14 @@ impl CheckHistory {
     }
 
     /// The same for the network. The local API server is no proof, because it caches its check of etcd for seconds.
-    fn is_unreachable_alone(&self, is_spared: bool, peers: &[Peer]) -> bool {
+    fn is_unreachable_alone(&self, is_exempt: bool, peers: &[Peer]) -> bool {
         let remote = || {
             peers
                 .iter()
                 .filter(|peer| !peer.is_local)
                 .map(|peer| &peer.history)
         };
-        (remote().next().is_none() && !is_spared)
+        (remote().next().is_none() && !is_exempt)
             || remote().any(|other| {
                 other.failure != Some(Failure::Unreachable)
                     && other.reachable_since <= self.last_failure
@@ -293,13 +293,13 @@ mod tests {
 
     #[test]
     fn a_backend_displaces_clients_from_a_hang_until_it_recovers_or_its_host_is_lost() {
-        for (failure, is_spared) in [
+        for (failure, is_exempt) in [
             (Failure::Silent, true),
             (Failure::Busy, false),
             (Failure::Refused, false),
         ] {
             let mut other = failing(failure);
-            other.note_hang(is_spared, ms(1_300));
+            other.note_hang(is_exempt, ms(1_300));
             assert!(!other.displaces_clients(ms(1_300)) && !other.has_hung_lately(ms(1_300)));
         }
         // An overloaded server is already unhealthy when it hangs.
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn the_grace_period_of_a_spared_backend_starts_when_its_port_closes() {
+    fn the_grace_period_of_an_exempt_backend_starts_when_its_port_closes() {
         for first_sign in [Failure::ShuttingDown, Failure::Silent] {
             let mut stopping = failing(first_sign);
             assert_eq!(stopping.reset(true, &passes(1_500), ms(8_000)), None);
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spared_backend_is_reset_only_if_it_is_gone() {
+    fn an_exempt_backend_is_reset_only_if_it_is_gone() {
         for (kind, expected) in [
             (Failure::Silent, None),
             (Failure::NotReady, None),

@@ -15,11 +15,11 @@ pub struct BalancerConfig {
     /// The backends; each address once.
     pub backends: Vec<BackendConfig>,
     /// The backends that are known to make progress. Failed checks cost them their connections only if they are gone.
-    pub spared: Vec<SocketAddr>,
+    pub exempt: Vec<SocketAddr>,
     /// The backends whose loopback clients are reset when they become unhealthy, provided that a preferred backend is available.
-    pub crowded: Vec<SocketAddr>,
+    pub congested: Vec<SocketAddr>,
     /// A backend that enters this list loses the connections that it took during the latest hang of another one.
-    pub burdened: Vec<SocketAddr>,
+    pub overloaded: Vec<SocketAddr>,
     pub limits: Limits,
     /// Sends a PROXY protocol v2 header first on every backend connection. The backends must support it.
     pub proxy_protocol: bool,

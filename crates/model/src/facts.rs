@@ -79,14 +79,14 @@ pub struct Facts {
     #[serde(default)]
     pub avoided: BTreeMap<u64, crate::health::Avoided>,
     /// The hosts whose API server keeps its connections although it may fail the balancer's checks.
-    #[serde(default)]
-    pub spared: BTreeSet<u64>,
+    #[serde(rename = "spared", default)]
+    pub exempt: BTreeSet<u64>,
     /// The hosts whose API server is so slow that this host's own clients may be returned to the local one.
-    #[serde(default)]
-    pub crowded: BTreeSet<u64>,
+    #[serde(rename = "crowded", default)]
+    pub congested: BTreeSet<u64>,
     /// The hosts whose API server loses the clients that it took from a stalled one.
-    #[serde(default)]
-    pub burdened: BTreeSet<u64>,
+    #[serde(rename = "burdened", default)]
+    pub overloaded: BTreeSet<u64>,
     /// The operator has paused the automation.
     #[serde(default)]
     pub is_paused: bool,

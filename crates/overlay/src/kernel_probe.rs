@@ -94,7 +94,7 @@ pub enum Outcome {
 }
 
 /// Tries each port three times within 700 ms, multiplied by `slowdown`, and returns at the first answer.
-pub async fn knock(host: IpAddr, ports: &[u16], slowdown: u32) -> Outcome {
+pub async fn probe_ports(host: IpAddr, ports: &[u16], slowdown: u32) -> Outcome {
     let mut attempts = FuturesUnordered::new();
     for port in ports {
         let server = SocketAddr::new(host, *port);

@@ -262,14 +262,22 @@ pub struct Backend {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub evicted: bool,
     /// Failed checks cost it its connections only if it is gone.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub spared: bool,
+    #[serde(rename = "spared", default, skip_serializing_if = "std::ops::Not::not")]
+    pub exempt: bool,
     /// Failed checks return its loopback clients to the local backend.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub crowded: bool,
+    #[serde(
+        rename = "crowded",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub congested: bool,
     /// It loses the clients that it took from a stalled backend.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub burdened: bool,
+    #[serde(
+        rename = "burdened",
+        default,
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub overloaded: bool,
 }
 
 /// The balancer's limits on client connections.

@@ -296,7 +296,7 @@ pub(crate) fn reset(last: LastReset) -> Option<v1::VipReset> {
         Reset::Dead => "dead",
         Reset::Stalled => "stalled",
         Reset::Evicted => "evicted",
-        Reset::Crowded => "crowded",
+        Reset::Congested => "crowded",
         Reset::Displaced => "displaced",
         Reset::Stopping => return None,
     };

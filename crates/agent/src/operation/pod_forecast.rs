@@ -3,7 +3,7 @@
 use futures::{StreamExt, stream};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::ClusterState;
-use khactl_overlay::kernel_probe::{Outcome, Pings, knock};
+use khactl_overlay::kernel_probe::{Outcome, Pings, probe_ports};
 use khactl_plan::nodes::fencing::restore::StoredPods;
 use khactl_plan::nodes::fencing::restore::forecast::{self, Prospect};
 use khactl_plan::nodes::has_kubelet;
@@ -59,7 +59,7 @@ async fn probe(name: String, address: IpAddr) -> (String, Prospect) {
 pub(super) async fn answers(address: IpAddr) -> bool {
     let mut pings = Pings::default();
     pings.send(address);
-    knock(address, &[KUBELET_PORT], SLOWDOWN).await == Outcome::Answered
+    probe_ports(address, &[KUBELET_PORT], SLOWDOWN).await == Outcome::Answered
         || pings.replies().contains(&address)
 }
 

@@ -23,8 +23,8 @@ use crate::time;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The interval of observations and link probes while a fault may be starting or ending, and for how long that lasts.
-const HURRIED: Duration = Duration::from_millis(250);
-const HURRY_MS: u64 = 3_000;
+const FAST_INTERVAL: Duration = Duration::from_millis(250);
+const FAST_FOR_MS: u64 = 3_000;
 
 pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     crate::net::verify_certificates_at(time::agreed_s);
@@ -46,12 +46,12 @@ pub(crate) fn spawn(agent: &Arc<Agent>, member: &Arc<Member>) {
     });
 }
 
-fn is_hurried(member: &Member) -> bool {
-    time::boot_ms() < member.health.measurements().hurry_until_ms
+fn observes_fast(member: &Member) -> bool {
+    time::boot_ms() < member.health.measurements().fast_until_ms
 }
 
-fn hurry(member: &Member) {
-    member.health.measurements().hurry_until_ms = time::boot_ms() + HURRY_MS;
+fn observe_fast(member: &Member) {
+    member.health.measurements().fast_until_ms = time::boot_ms() + FAST_FOR_MS;
 }
 
 async fn assess(agent: &Agent, member: &Member) {
@@ -59,8 +59,8 @@ async fn assess(agent: &Agent, member: &Member) {
     let (mut current, mut cpu) = (CurrentSpec::default(), Samples::default());
     let (mut backends, mut silent) = (Backends::default(), member.views.silent_hosts.subscribe());
     loop {
-        let hurried = is_hurried(member) || member.health.current().is_pending;
-        let due = time::next_tick_at(if hurried { HURRIED } else { INTERVAL });
+        let is_fast = observes_fast(member) || member.health.current().is_pending;
+        let due = time::next_tick_at(if is_fast { FAST_INTERVAL } else { INTERVAL });
         let has_news = tokio::select! {
             () = time::pause(due.saturating_sub(monotonic())) => false,
             () = member.health.reassess.notified() => true,
@@ -70,7 +70,7 @@ async fn assess(agent: &Agent, member: &Member) {
                 // The next observation is to show the silence, which only in external mode is normal.
                 if health.observations.values().any(|(host, _)| host.demand.is_some()) {
                     member.wakeups.vip.notify_one();
-                    hurry(member);
+                    observe_fast(member);
                 }
                 continue;
             }
@@ -113,13 +113,13 @@ async fn assess(agent: &Agent, member: &Member) {
         if changed {
             tracing::info!(hosts = ?health.hosts, impaired = ?health.impaired, links = ?health.links, clients = ?health.clients, overloaded = ?health.overloaded,
                 "the assessment of hosts and links has changed");
-            hurry(member);
+            observe_fast(member);
             member.wakeups.vip.notify_one();
         }
         // The next decision may depend on what khavip and etcd report.
         let has_marks =
             !(health.hosts.is_empty() && health.links.is_empty() && health.clients.is_empty());
-        if hurried && has_marks {
+        if is_fast && has_marks {
             member.wakeups.vip.notify_one();
             member.wakeups.etcd.notify_one();
         }
@@ -148,7 +148,7 @@ fn steer(member: &Member, backends: &mut Backends, health: &Health, state: &Clus
         .extend(by_subject);
     let before = member.health.backends.send_replace(treatment.clone());
     if before.avoided != treatment.avoided {
-        hurry(member);
+        observe_fast(member);
     }
     if before != treatment {
         member.wakeups.vip.notify_one();

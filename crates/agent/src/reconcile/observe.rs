@@ -125,9 +125,9 @@ impl Observer {
             health_ca: inputs.vip.health_ca.clone(),
             // Only khavip's configuration depends on these.
             confirmed: false,
-            spared: BTreeSet::new(),
-            crowded: BTreeSet::new(),
-            burdened: BTreeSet::new(),
+            exempt: BTreeSet::new(),
+            congested: BTreeSet::new(),
+            overloaded: BTreeSet::new(),
             is_paused: false,
             has_wrong_clock: false,
             fence_orders: BTreeMap::new(),

@@ -256,9 +256,9 @@ impl VipLoop {
             confirmed,
             unready: self.member.unready.hosts(time::boot_ms()),
             avoided: backends.avoided,
-            spared: backends.spared,
-            crowded: backends.crowded,
-            burdened: backends.burdened,
+            exempt: backends.exempt,
+            congested: backends.congested,
+            overloaded: backends.overloaded,
             is_paused,
             paused_at_ms: self.paused_at_ms,
             ..Facts::default()

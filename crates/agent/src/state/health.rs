@@ -47,7 +47,7 @@ pub struct Measurements {
     /// The last permit to reset the connections to each host's API server. The event of the reset takes its evidence.
     pub reset_permits: BTreeMap<(Action, String), Permit>,
     /// Until then a fault may be starting or ending, so probes and observations are more frequent.
-    pub hurry_until_ms: u64,
+    pub fast_until_ms: u64,
 }
 
 #[derive(Debug, Default)]

@@ -352,9 +352,9 @@ pub(crate) fn request(
                     weight: backend.weight.into(),
                     draining: backend.draining,
                     evicted: backend.evicted,
-                    spared: backend.spared,
-                    crowded: backend.crowded,
-                    burdened: backend.burdened,
+                    exempt: backend.exempt,
+                    congested: backend.congested,
+                    overloaded: backend.overloaded,
                 })
                 .collect(),
             proxy_protocol: config.proxy_protocol,

@@ -181,10 +181,10 @@ async fn loopback_clients_get_the_local_backend_while_it_is_healthy() {
 }
 
 #[tokio::test]
-async fn loopback_clients_leave_a_crowded_backend_only_for_the_local_one() {
+async fn loopback_clients_leave_a_congested_backend_only_for_the_local_one() {
     let mut three = Three::start(|settings| {
-        settings.spared = vec![settings.backends[0].address];
-        settings.crowded = settings.backends.iter().map(|each| each.address).collect();
+        settings.exempt = vec![settings.backends[0].address];
+        settings.congested = settings.backends.iter().map(|each| each.address).collect();
     })
     .await;
     let mut held = Vec::new();
@@ -213,14 +213,14 @@ async fn loopback_clients_leave_a_crowded_backend_only_for_the_local_one() {
         .change(|settings| settings.backends[0].draining = false)
         .await;
     assert_eq!(three.served(2).await, counts(&[("b", 2)]));
-    // "c" is wrongly listed as crowded, and passes its checks.
+    // "c" is wrongly listed as congested, and passes its checks.
     for (name, client) in &mut held {
         assert_eq!(who(client).await.is_ok(), name != "a", "{name}");
     }
 }
 
 #[tokio::test]
-async fn a_burdened_backend_loses_only_the_clients_of_the_latest_hang() {
+async fn an_overloaded_backend_loses_only_the_clients_of_the_latest_hang() {
     use std::sync::atomic::Ordering::SeqCst;
     async fn hold(port: u16, count: usize) -> Vec<TcpStream> {
         let mut held = Vec::new();
@@ -243,13 +243,13 @@ async fn a_burdened_backend_loses_only_the_clients_of_the_latest_hang() {
         tokio::time::sleep(wait).await;
         kept.append(&mut displaced);
         let first = three.servers[0].address;
-        three.change(|settings| settings.spared = vec![first]).await;
+        three.change(|settings| settings.exempt = vec![first]).await;
         let _one_on_each = hold(three.port, 3).await;
         three.servers[0].stalls.store(true, SeqCst);
         until_healthy(&three.balancer, 2).await;
-        // While it is spared, it is only busy.
+        // While it is exempt, it is only busy.
         kept.extend(hold(three.port, 2).await);
-        three.change(|settings| settings.spared.clear()).await;
+        three.change(|settings| settings.exempt.clear()).await;
         until(&three.balancer, |status| {
             status.backends[0].connections_open == 0
         })
@@ -259,7 +259,7 @@ async fn a_burdened_backend_loses_only_the_clients_of_the_latest_hang() {
         until_healthy(&three.balancer, 3).await;
     }
     let others = vec![three.servers[1].address, three.servers[2].address];
-    three.change(|settings| settings.burdened = others).await;
+    three.change(|settings| settings.overloaded = others).await;
     for client in &mut displaced {
         let end = timeout(TIMEOUT, client.read(&mut [0])).await;
         assert!(end.expect("in time").is_err());

@@ -1,7 +1,7 @@
 //! Decides which API servers may lose their connections on one host's balancer.
 //!
 //! The balancer sees only that a check has timed out. A reset sends the clients, and their load, to the next server. So each server is
-//! spared for as long as its own host sees it make progress.
+//! exempt for as long as its own host sees it make progress.
 
 use khactl_model::automation::{Gatekeeper, Kind as _, Permit, kind};
 use khactl_model::health::{Avoided, Observation};
@@ -95,7 +95,7 @@ impl Backends {
                 permits.push(permit.untyped());
             }
             let why = "it is slow, and the local API server is not";
-            if self.is_crowded(cx, host)
+            if self.is_congested(cx, host)
                 && let Some(permit) = kind::ReturnLocalClients.ask(cx.gate, &host.name, why)
             {
                 treatment.return_local(host.id, &permit);
@@ -134,7 +134,7 @@ impl Backends {
 
     /// A controller that connected while its own API server was down stays with another. With kubeadm it could not, and that server's
     /// overload would not cost it its Lease.
-    fn is_crowded(&self, cx: &BackendsCx<'_>, host: &Host) -> bool {
+    fn is_congested(&self, cx: &BackendsCx<'_>, host: &Host) -> bool {
         let slow = |id| cx.health.observation(id).map(is_slow);
         cx.now_ms >= self.recovering_until_ms
             && slow(host.id) == Some(true)

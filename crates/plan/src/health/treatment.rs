@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Lists {
     pub avoided: BTreeMap<u64, Avoided>,
     /// These keep their connections while they fail checks, unless they are gone.
-    pub spared: BTreeSet<u64>,
+    pub exempt: BTreeSet<u64>,
     /// The host's own clients leave these for its own API server.
-    pub crowded: BTreeSet<u64>,
+    pub congested: BTreeSet<u64>,
     /// These lose the clients that they took from a stalled server.
-    pub burdened: BTreeSet<u64>,
+    pub overloaded: BTreeSet<u64>,
 }
 
 /// [`Lists`] that only the methods below can change.
@@ -48,14 +48,14 @@ impl Treatment {
     }
 
     pub(super) fn spare_unless(&mut self, id: u64, reset: Option<&Reset>) {
-        self.0.spared.extend(reset.is_none().then_some(id));
+        self.0.exempt.extend(reset.is_none().then_some(id));
     }
 
     pub(super) fn return_local(&mut self, id: u64, _: &Permit<kind::ReturnLocalClients>) {
-        self.0.crowded.insert(id);
+        self.0.congested.insert(id);
     }
 
     pub(super) fn return_displaced(&mut self, id: u64, _: &Permit<kind::ReturnDisplacedClients>) {
-        self.0.burdened.insert(id);
+        self.0.overloaded.insert(id);
     }
 }

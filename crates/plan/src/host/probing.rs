@@ -186,10 +186,10 @@ impl Probing {
                 self.doubted = None;
             }
             (ProbeKind::Liveness, Err(why)) => {
-                let is_spared = was_busy
+                let is_exempt = was_busy
                     && spec.timeout_ms < BUSY_TIMEOUT_MS
                     && history.failures < BUSY_FAILURES;
-                if history.failures >= spec.failure_threshold && !is_spared {
+                if history.failures >= spec.failure_threshold && !is_exempt {
                     if history.passed || self.trusts_liveness() {
                         let times =
                             khactl_errors::counted(history.failures, "time", "times in a row");

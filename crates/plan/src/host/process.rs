@@ -263,13 +263,13 @@ fn delay_hung_restart(until_ms: u64, why: &str) -> Plan {
 
 pub(crate) fn stop_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -> Plan {
     // A new process would reject the same certificates.
-    let is_spared = cx.facts.has_wrong_clock;
-    let permit = (!is_spared)
+    let is_exempt = cx.facts.has_wrong_clock;
+    let permit = (!is_exempt)
         .then(|| Kill::RestartHung.ask(cx.gate, name.as_str(), why))
         .flatten();
     let next = if permit.is_some() {
         "is being restarted"
-    } else if is_spared {
+    } else if is_exempt {
         "is not restarted while this host's clock is wrong"
     } else {
         "is not restarted while the automation is paused"

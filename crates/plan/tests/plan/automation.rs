@@ -100,7 +100,7 @@ fn a_broken_server_loses_its_clients_once_and_keeps_the_roles() {
 }
 
 #[test]
-fn clients_return_after_a_stall_only_if_they_burden_another_server() {
+fn clients_return_after_a_stall_only_if_they_overload_another_server() {
     for (ms, has_dead_host, load, returns) in [
         (20_735, true, 5, 1),
         // No other server is healthy, so only the restart displaces the clients.

@@ -100,7 +100,7 @@ fn check_pair(mut cluster: FakeCluster, running: Kind, wanted: Kind, round: usiz
         )
     };
     // An API server may restart beside a member that is catching up, as it may beside a lost host.
-    let spared = if (running, wanted) == (Kind::Repair, Kind::Restart) {
+    let unaffected = if (running, wanted) == (Kind::Repair, Kind::Restart) {
         2
     } else {
         1
@@ -135,7 +135,7 @@ fn check_pair(mut cluster: FakeCluster, running: Kind, wanted: Kind, round: usiz
             "{case}: a step before the commit"
         );
         assert!(
-            !(rolls(running) && rolls(wanted)) || unready_hosts(&cluster) <= spared,
+            !(rolls(running) && rolls(wanted)) || unready_hosts(&cluster) <= unaffected,
             "{case}: too many hosts are out of service"
         );
         if cluster.state.running_operations().next().is_none()

@@ -246,7 +246,7 @@ fn a_hung_process_is_stopped_and_restarted_after_its_backoff() {
 }
 
 #[test]
-fn the_only_api_server_is_spared_if_it_was_merely_slow() {
+fn the_only_api_server_is_exempt_if_it_was_merely_slow() {
     let mut cluster = settled();
     hang(&mut cluster, APISERVER);
     assert_eq!(cluster.plan("cp1").wake, Some(cluster.now_ms + DELAY_MS));

@@ -47,7 +47,7 @@ pub(super) fn config(
     }
     listeners.extend(vips.iter().map(|vip| SocketAddr::from((vip.address, port))));
     let mut backends: Vec<BackendConfig> = Vec::with_capacity(pushed.backends.len());
-    let (mut spared, mut crowded, mut burdened) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut exempt, mut congested, mut overloaded) = (Vec::new(), Vec::new(), Vec::new());
     for backend in &pushed.backends {
         let address = socket("balancer.backends", &backend.address)?;
         if listeners.contains(&address) || backends.iter().any(|b| b.address == address) {
@@ -56,9 +56,9 @@ pub(super) fn config(
                 format!("{address} is listed twice, or is the balancer's own address"),
             ));
         }
-        spared.extend(backend.spared.then_some(address));
-        crowded.extend(backend.crowded.then_some(address));
-        burdened.extend(backend.burdened.then_some(address));
+        exempt.extend(backend.exempt.then_some(address));
+        congested.extend(backend.congested.then_some(address));
+        overloaded.extend(backend.overloaded.then_some(address));
         backends.push(BackendConfig {
             host: host("balancer.backends", &backend.host)?,
             address,
@@ -87,9 +87,9 @@ pub(super) fn config(
             None => HealthConfig::default(),
         },
         backends,
-        spared,
-        crowded,
-        burdened,
+        exempt,
+        congested,
+        overloaded,
         limits: match &pushed.limits {
             Some(limits) => limits_of(limits)?,
             None => Limits::default(),

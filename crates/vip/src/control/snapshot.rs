@@ -54,7 +54,7 @@ impl Control {
     pub async fn snapshot(&self) -> Snapshot {
         let state = self.state.lock().await;
         // khad asks every second.
-        self.balancer.renew_spared();
+        self.balancer.renew_exempt();
         let balancer = self.balancer.status();
         let mut problems = state.problems.clone();
         problems.extend(self.on_acquire.problem());

@@ -143,7 +143,7 @@ fn the_release_for_a_killed_holder_spares_the_others_the_rest_of_its_lease() {
         host.push_config(config(host.id));
     }
     // The lease was renewed at most half a lease duration before the kill. Several attempts allow for a stall of the test machine.
-    let is_spared = (0..5).any(|_| {
+    let is_quick = (0..5).any(|_| {
         let first = holder(&network);
         network.host(first).kill();
         let killed = monotonic();
@@ -157,7 +157,7 @@ fn the_release_for_a_killed_holder_spares_the_others_the_rest_of_its_lease() {
         network.host(first).push_config(config(first));
         taken < Duration::from_secs(1)
     });
-    assert!(is_spared, "it always took as long as the lease");
+    assert!(is_quick, "it always took as long as the lease");
 }
 
 /// The holder, when both VIPs are there and on no other host, and a client is served at each.

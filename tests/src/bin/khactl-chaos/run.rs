@@ -160,9 +160,9 @@ impl<'a> Run<'a> {
         // A member that has no leader for seconds ends its API server's watches, with or without khactl.
         if round.disturbance.is_none() && has_healthy_majority(round) {
             let grown = std::iter::zip(relists(), relists_before).enumerate();
-            let spared = grown
+            let unaffected = grown
                 .filter(|(index, (now, before))| now > before && !round.victims.contains(index));
-            let hosts: Vec<String> = spared
+            let hosts: Vec<String> = unaffected
                 .map(|(index, _)| format!("{}: {round:?}", names[index]))
                 .collect();
             self.report
@@ -282,8 +282,8 @@ impl<'a> Run<'a> {
             return;
         }
         let hosts = self.cluster.names().into_iter().enumerate();
-        let mut spared = hosts.filter(|(index, _)| !round.victims.contains(index));
-        let green = spared.find(|(_, host)| {
+        let mut unaffected = hosts.filter(|(index, _)| !round.victims.contains(index));
+        let green = unaffected.find(|(_, host)| {
             self.cluster
                 .status(host)
                 .is_some_and(|status| health::is_green(&status))

@@ -287,10 +287,10 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
                 ..Round::default()
             };
         }
-        let mut spared: Vec<usize> = (0..self.hosts).collect();
+        let mut unaffected: Vec<usize> = (0..self.hosts).collect();
         let count = 1 + (self.dice)((self.hosts - 1) / 2);
         let mut victims: Vec<usize> = (0..count)
-            .map(|_| spared.remove((self.dice)(spared.len())))
+            .map(|_| unaffected.remove((self.dice)(unaffected.len())))
             .collect();
         let mut waves = Vec::new();
         let mut faults = self.enabled(&[
@@ -336,7 +336,7 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             !commands.is_empty() && !rolls_back && (waves.is_empty() || (self.dice)(2) == 0);
         let command = runs_command.then(|| {
             let kind = self.pick(&commands);
-            (self.pick(&spared), self.command(kind, victims[0]))
+            (self.pick(&unaffected), self.command(kind, victims[0]))
         });
         if let (Some((_, command)), Some(wave)) = (command, waves.first_mut()) {
             wave.gap = match command {

@@ -6,7 +6,7 @@ use khactl_model::state::Role;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::hurry;
+use super::observe_fast;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::member::Member;
 use crate::time;
@@ -44,7 +44,7 @@ pub(super) async fn run(member: &Member) {
         member.health.measurements().gateway = fact;
         match silent_ms {
             0 => time::tick(INTERVAL).await,
-            1..NEW_SILENCE_MS => hurry(member),
+            1..NEW_SILENCE_MS => observe_fast(member),
             _ => {}
         }
     }

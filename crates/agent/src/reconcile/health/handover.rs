@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc};
 use tokio_stream::wrappers::WatchStream;
 
-use super::hurry;
+use super::observe_fast;
 use crate::reconcile::machine::{self, within};
 use crate::state::agent::Agent;
 use crate::state::member::Member;
@@ -101,7 +101,7 @@ impl Task<'_> {
     async fn execute(&self, effect: Effect) -> Option<Input> {
         let (member, cluster, role) = (self.member, &self.member.cluster, self.name);
         let own = &cluster.record.host_name;
-        hurry(member);
+        observe_fast(member);
         Some(match effect {
             Effect::MoveVip(to, permit) => {
                 let held = own_hand_over(&cluster.config, to, false, &Mandate::Gate(permit)).await;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use super::{HURRIED, HURRY_MS, hurry, is_hurried};
+use super::{FAST_FOR_MS, FAST_INTERVAL, observe_fast, observes_fast};
 use crate::net::SMALL_SEGMENT_BYTES;
 use crate::state::etcd_client;
 use crate::state::health::Link;
@@ -175,16 +175,17 @@ impl Prober<'_> {
             let (failing_ms, was_late) = self.link(|link| {
                 (
                     link.agent.failing_ms(now_ms),
-                    link.agent.was_late(HURRY_MS / 3, now_ms),
+                    link.agent.was_late(FAST_FOR_MS / 3, now_ms),
                 )
             });
             if answer == Answer::None && NEW_FAILURE_MS.contains(&failing_ms) {
-                hurry(self.member);
+                observe_fast(self.member);
             }
             // Loss takes more probes to measure. While full-size probes time out, the small ones must go on.
-            let is_eager = was_late || is_hurried(self.member) || self.link(|link| link.small_pass);
+            let is_eager =
+                was_late || observes_fast(self.member) || self.link(|link| link.small_pass);
             tokio::select! {
-                () = time::tick(if is_eager { HURRIED } else { INTERVAL }) => {}
+                () = time::tick(if is_eager { FAST_INTERVAL } else { INTERVAL }) => {}
                 _ = news.changed() => {}
             }
         }
@@ -214,7 +215,7 @@ impl Prober<'_> {
         time::pause((SMALL_AFTER + round_trips).saturating_sub(failing)).await;
         loop {
             if NEW_FAILURE_MS.contains(&self.link(|link| link.agent.failing_ms(time::boot_ms()))) {
-                hurry(self.member);
+                observe_fast(self.member);
             }
             let call = self.call(self.member.cluster.peers.channel(self.peer.address), 0);
             let answer = timeout(2 * SMALL_AFTER + round_trips, call).await;
@@ -232,7 +233,7 @@ impl Prober<'_> {
             let is_due = |link: &mut Link| {
                 link.small_pass
                     && link.largest_packet.is_none()
-                    && link.agent.failing_ms(time::boot_ms()) >= HURRY_MS
+                    && link.agent.failing_ms(time::boot_ms()) >= FAST_FOR_MS
             };
             if !self.link(is_due) {
                 continue;

@@ -4,7 +4,7 @@
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use khactl_overlay::kernel_probe::{Outcome, Pings, knock};
+use khactl_overlay::kernel_probe::{Outcome, Pings, probe_ports};
 use khactl_plan::nodes::lost::Target;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::time;
 
 pub(super) async fn run(member: &Member) {
     let (mut current, mut applied) = (CurrentSpec::default(), member.cluster.raft.applied());
-    let (mut pings, mut knocking) = (Pings::default(), FuturesUnordered::new());
+    let (mut pings, mut probing) = (Pings::default(), FuturesUnordered::new());
     applied.mark_changed();
     loop {
         if applied.has_changed().unwrap_or(false) {
@@ -32,7 +32,7 @@ pub(super) async fn run(member: &Member) {
             pings.send(target.address);
         }
         let earlier_rounds = async {
-            while knocking.next().await.is_some() {}
+            while probing.next().await.is_some() {}
             std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -50,7 +50,7 @@ pub(super) async fn run(member: &Member) {
             .pinged(&round, &replies, now_ms);
         round.retain(|target| !replies.contains(&target.address));
         if !round.is_empty() {
-            knocking.push(knock_all(member, round, slowdown));
+            probing.push(probe_all(member, round, slowdown));
         }
     }
 }
@@ -62,16 +62,16 @@ fn record_answer(member: &Member, address: std::net::IpAddr, at_ms: u64) {
 }
 
 /// The failures of a round are recorded together, so that the loss of several nodes never looks like the loss of one.
-async fn knock_all(member: &Member, targets: Vec<Target>, slowdown: u32) {
+async fn probe_all(member: &Member, targets: Vec<Target>, slowdown: u32) {
     let began_ms = time::boot_ms();
-    let knocks = targets.into_iter().map(|target| async move {
-        let outcome = knock(target.address, &target.ports, slowdown).await;
+    let probes = targets.into_iter().map(|target| async move {
+        let outcome = probe_ports(target.address, &target.ports, slowdown).await;
         if outcome == Outcome::Answered {
             record_answer(member, target.address, time::boot_ms());
         }
         (outcome == Outcome::Silent).then_some(target.address)
     });
-    let silent: Vec<_> = join_all(knocks).await.into_iter().flatten().collect();
+    let silent: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
     let probes = &mut member.health.measurements().nodes;
     if probes.failed(&silent, began_ms, time::boot_ms()) {
         member.health.reassess.notify_one();

@@ -108,9 +108,9 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
                     weight: host.map_or(1, |host| weight(cx, &host.name)),
                     draining: avoided.is_some(),
                     evicted: avoided == Some(&Avoided::Evicted),
-                    spared: cx.facts.is_paused,
-                    crowded: false,
-                    burdened: false,
+                    exempt: cx.facts.is_paused,
+                    congested: false,
+                    overloaded: false,
                 }
             })
             .collect();
@@ -130,9 +130,9 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
                 || cx.facts.unready.contains(&host.id)
                 || cx.facts.avoided.contains_key(&host.id),
             evicted: cx.facts.avoided.get(&host.id) == Some(&Avoided::Evicted),
-            spared: cx.facts.spared.contains(&host.id),
-            crowded: cx.facts.crowded.contains(&host.id),
-            burdened: cx.facts.burdened.contains(&host.id),
+            exempt: cx.facts.exempt.contains(&host.id),
+            congested: cx.facts.congested.contains(&host.id),
+            overloaded: cx.facts.overloaded.contains(&host.id),
         })
         .collect()
 }

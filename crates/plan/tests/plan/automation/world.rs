@@ -109,7 +109,7 @@ struct World {
     turn: usize,
     /// Until then, it chooses the server with the fewest clients.
     leveling_until_ms: u64,
-    burdened: [bool; 3],
+    overloaded: [bool; 3],
     heard: BTreeMap<u64, Arc<Observation>>,
     assessor: Assessor,
     health: Health,
@@ -146,7 +146,7 @@ pub(super) fn simulate(situation: Situation, mode: Mode) -> Outcome {
         }; CLIENTS],
         turn: 0,
         leveling_until_ms: 0,
-        burdened: [false; 3],
+        overloaded: [false; 3],
         heard: BTreeMap::new(),
         assessor: Assessor::default(),
         health: Health::default(),
@@ -429,8 +429,8 @@ impl World {
         for (index, server) in self.servers.iter_mut().enumerate() {
             let has_clients = (self.clients.iter()).any(|client| client.server == Some(index));
             if has_clients && server.health.is_unhealthy() {
-                let is_spared = self.treatment.spared.contains(&HOSTS[index].0);
-                server.history.note_hang(is_spared, now);
+                let is_exempt = self.treatment.exempt.contains(&HOSTS[index].0);
+                server.history.note_hang(is_exempt, now);
             }
         }
         if self.is_displacing() && !was_displacing {
@@ -445,7 +445,7 @@ impl World {
         for (index, (id, _)) in HOSTS.into_iter().enumerate() {
             let (server, others) = (&self.servers[index], [(index + 1) % 3, (index + 2) % 3]);
             let reset = server.history.reset(
-                self.treatment.spared.contains(&id),
+                self.treatment.exempt.contains(&id),
                 &others.map(|other| self.peer(other)),
                 Duration::from_millis(self.now_ms),
             );
@@ -464,10 +464,10 @@ impl World {
                         .history
                         .has_hung_lately(Duration::from_millis(self.now_ms))
             };
-            let is_burdened =
-                self.treatment.burdened.contains(&id) && others.iter().any(has_recovered);
-            if !std::mem::replace(&mut self.burdened[index], is_burdened)
-                && is_burdened
+            let is_overloaded =
+                self.treatment.overloaded.contains(&id) && others.iter().any(has_recovered);
+            if !std::mem::replace(&mut self.overloaded[index], is_overloaded)
+                && is_overloaded
                 && self.disconnect(|client| client.server == Some(index) && client.is_displaced)
             {
                 self.leveling_until_ms = self.now_ms + LEVELING_MS;
@@ -524,7 +524,7 @@ impl World {
                 server.health.is_unhealthy()
                     && server
                         .history
-                        .is_busy(self.treatment.spared.contains(id), now)
+                        .is_busy(self.treatment.exempt.contains(id), now)
             })
             .map(|((_, name), _)| (*name).to_owned())
             .collect();

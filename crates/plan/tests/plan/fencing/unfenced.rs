@@ -68,7 +68,7 @@ fn the_note_takes_effect_with_the_removal_and_until_it_is_deleted() {
 }
 
 #[test]
-fn the_leader_stops_hurrying_once_an_unfenced_kubelet_is_locked_out() {
+fn the_leader_stops_polling_quickly_once_an_unfenced_kubelet_is_locked_out() {
     let mut leader = Leader::new(false);
     let hurries = |it: &Leader| needs_fresh_objects(&it.spec, &it.state, &it.facts, 0);
     set_note(&mut leader, "n1", b"x");

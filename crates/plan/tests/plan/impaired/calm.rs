@@ -112,7 +112,7 @@ fn probes_that_time_out_for_lack_of_cpu_time_blame_no_link_unless_that_lasts() {
 
 #[test]
 fn an_agent_that_lacks_cpu_time_gives_no_reason_to_reset_connections() {
-    for (faults, is_spared) in [(&[][..], false), (&[Cpu(1), Cpu(2), Cpu(3)], true)] {
+    for (faults, is_exempt) in [(&[][..], false), (&[Cpu(1), Cpu(2), Cpu(3)], true)] {
         let world = after(faults, false);
         let mut health = world.health[&1].clone();
         let second = Arc::make_mut(&mut health.observations.get_mut(&2).unwrap().0);
@@ -126,7 +126,7 @@ fn an_agent_that_lacks_cpu_time_gives_no_reason_to_reset_connections() {
             now_ms: world.now_ms,
         };
         let (treatment, _) = Backends::default().decide(&cx);
-        assert_eq!(treatment.spared.contains(&2), is_spared);
+        assert_eq!(treatment.exempt.contains(&2), is_exempt);
     }
 }
 
