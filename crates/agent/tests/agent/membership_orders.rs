@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use khactl_agent::Reports;
+use khactl_agent_state::reports::Reports;
 use khactl_model::automation::{ActionGate, Policy};
 use khactl_model::command::{AddToken, AdmitHost, Command, CreateCluster, Entry};
 use khactl_model::facts::{HostReport, VipFact, VipMeasured, VipPeerFact};

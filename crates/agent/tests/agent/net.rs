@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use khactl_agent::net::{
+use khactl_net::{
     DialError, Identity, LiveCertificate, NetError, Peers, ProbeResponder, TlsFiles, TlsListener,
     UnixSocket, connect_pinned, denied, identity, probe_back, refusal, require_host,
 };

@@ -8,10 +8,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use khactl_agent::Bootstrap;
-use khactl_agent::ClusterMachine;
-use khactl_agent::Config;
-use khactl_agent::LocalStore;
+use khactl_agent_operation::bootstrap::Bootstrap;
+use khactl_agent_state::config::Config;
+use khactl_agent_state::local_store::LocalStore;
+use khactl_agent_state::machine::ClusterMachine;
 use khactl_backup::{
     Catalog, Checked, Cutoffs, Directory, Keys, Manifest, Point, Target, check_snapshot, fold,
     read_archive, read_changes,
@@ -157,7 +157,7 @@ fn assert_unseals(state: &ClusterState, sealing: &SealingKey) {
         .filter(|(_, secret)| secret.name != Key::Sealing.name())
     {
         if *slot == secret.name {
-            khactl_agent::secret(state, &sealing, slot).unwrap();
+            khactl_agent_pki::issue::secret(state, &sealing, slot).unwrap();
         } else {
             sealing
                 .unseal(cluster_id, &secret.name, &secret.sealed)
@@ -165,7 +165,7 @@ fn assert_unseals(state: &ClusterState, sealing: &SealingKey) {
         }
     }
     for name in state.authorities.keys() {
-        khactl_agent::unseal_ca_key(state, &sealing, name).unwrap();
+        khactl_agent_pki::issue::unseal_ca_key(state, &sealing, name).unwrap();
     }
 }
 

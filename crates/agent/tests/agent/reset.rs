@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use khactl_agent::ClusterMachine;
+use khactl_agent_state::machine::ClusterMachine;
 use khactl_raft::{Config, Dial, Peer, Raft, Replica};
 use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};

@@ -1,7 +1,7 @@
 //! Tests authentication on the Unix socket, which accepts only root.
 
 use hyper_util::rt::TokioIo;
-use khactl_agent::net::{UnixSocket, caller};
+use khactl_net::{UnixSocket, caller};
 use khactl_proto::v1::vip_client::VipClient;
 use khactl_proto::v1::vip_server::{Vip, VipServer};
 use khactl_proto::v1::{

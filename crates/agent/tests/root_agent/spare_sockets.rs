@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use khactl_agent::SpareSockets;
+use khactl_agent_vip::spare_sockets::SpareSockets;
 use khactl_sys::packet::frame_socket;
 use khactl_sys::pidfd::PidFd;
 

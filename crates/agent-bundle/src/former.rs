@@ -1,0 +1,125 @@
+//! What upgrades leave on a host: bundles that are no longer used, and the safety backup.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use khactl_agent_state::config::Config;
+use khactl_agent_state::disk_usage::with_size;
+use khactl_agent_state::local_store::SAFETY_BACKUP;
+use khactl_bundle::FETCHED;
+use khactl_errors::{chain, codes};
+use khactl_model::state::ClusterState;
+use khactl_model::status::Problem;
+
+use super::{RequiredBundle, fetched, nodes};
+
+/// Oldest first.
+fn unused(state: &ClusterState) -> Vec<PathBuf> {
+    let mut former: Vec<_> = state
+        .upgrades
+        .former_bundles
+        .iter()
+        .map(PathBuf::from)
+        .collect();
+    former.retain(|bundle| bundle.is_dir());
+    if !former.is_empty() {
+        let used = RequiredBundle::all(state);
+        former.retain(|bundle| used.iter().all(|wanted| wanted.directory != *bundle));
+    }
+    former
+}
+
+/// Deletes unused bundles that khad fetched, except the newest. Imported bundles are kept.
+pub(super) async fn prune(config: &Config, state: &ClusterState) {
+    let unused = unused(state);
+    let Some((newest, older)) = unused.split_last() else {
+        return;
+    };
+    for bundle in older
+        .iter()
+        .filter(|bundle| *bundle != newest && fetched::directories(config).contains(*bundle))
+    {
+        if let Err(error) = fetched::remove_one(bundle).await {
+            tracing::warn!(error = %chain(&error), "an unused bundle was not deleted");
+        }
+    }
+}
+
+/// Of the `candidates` that khad fetched, deletes the unused node bundles except the one fetched last for each architecture.
+pub(super) async fn prune_node_bundles(candidates: BTreeSet<PathBuf>, used: &[RequiredBundle]) {
+    // The spec may name a bundle through a symbolic link.
+    let used: Vec<_> = used
+        .iter()
+        .map(|wanted| wanted.directory.canonicalize().ok())
+        .collect();
+    let mut unused = Vec::new();
+    for bundle in candidates {
+        if !used.contains(&bundle.canonicalize().ok())
+            && let Some((_, manifest)) = nodes::digest(&bundle.to_string_lossy()).await
+        {
+            let marker = bundle.join(FETCHED).metadata();
+            let fetched_at = marker.and_then(|found| found.modified()).ok();
+            unused.push((manifest.arch, fetched_at, bundle));
+        }
+    }
+    unused.sort();
+    for ((arch, _, bundle), (later, ..)) in unused.iter().zip(&unused[unused.len().min(1)..]) {
+        if arch == later
+            && let Err(error) = fetched::remove_one(bundle).await
+        {
+            tracing::warn!(error = %chain(&error), "an unused node bundle was not deleted");
+        }
+    }
+}
+
+/// An advisory that lists the leftovers, if there are any.
+pub fn advisory(config: &Config, state: &ClusterState, host: &str) -> Option<Problem> {
+    let backup = config.data(SAFETY_BACKUP);
+    let backup = (backup.is_dir() && state.upgrades.current.is_none()).then_some(backup);
+    let mut kept: Vec<_> = unused(state).into_iter().chain(backup).collect();
+    kept.sort();
+    kept.dedup();
+    let kept: Vec<_> = kept.iter().map(|path| with_size(path)).collect();
+    (!kept.is_empty()).then(|| {
+        let text = format!("upgrades have left {}", kept.join(", "));
+        Problem::new(codes::UPGRADE_LEFTOVERS, text).on(host)
+    })
+}
+
+/// An advisory that lists what the upgrade in progress needs for a rollback.
+pub fn needed_advisory(config: &Config, state: &ClusterState, host: &str) -> Option<Problem> {
+    let bundle = PathBuf::from(&state.upgrades.current.as_ref()?.from.bundle);
+    let kept = [bundle, config.data(SAFETY_BACKUP)];
+    let kept = kept.iter().filter(|path| path.is_dir());
+    let kept: Vec<_> = kept.map(|path| with_size(path)).collect();
+    (!kept.is_empty()).then(|| {
+        let text = format!("the upgrade keeps {} for a rollback", kept.join(", "));
+        Problem::new(codes::KEPT_FOR_ROLLBACK, text).on(host)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn pruning_keeps_the_used_and_the_previous_node_bundle() {
+        let dir = tempfile::tempdir().unwrap();
+        let bundles = [("a", "3.5.30"), ("b", ""), ("c", ""), ("d", "")].map(|(name, etcd)| {
+            let path = dir.path().join(name);
+            nodes::tests::write_bundle(&path, "v1.34.3", etcd);
+            std::fs::write(path.join(FETCHED), "").unwrap();
+            path
+        });
+        let foreign = dir.path().join("0");
+        nodes::tests::write_bundle_for(&foreign, "v1.34.3", "", "s390x");
+        std::fs::write(foreign.join(FETCHED), "").unwrap();
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink(&bundles[1], &link).unwrap();
+        let used = [RequiredBundle::for_nodes(link.to_str().unwrap())];
+        let candidates = bundles.iter().chain([&foreign]).cloned();
+        prune_node_bundles(candidates.collect(), &used).await;
+        assert!(foreign.exists());
+        assert_eq!(bundles.map(|path| path.exists()), [true, true, false, true]);
+    }
+}

@@ -1,0 +1,30 @@
+//! The loops that compare actual with desired state, and execute the effects that `khactl_plan` returns.
+
+mod comparison_loop;
+pub mod dead_sockets;
+pub mod early_election;
+pub mod endpoints;
+mod etcd_access;
+pub mod etcd_loop;
+mod etcd_peers;
+pub(crate) mod executor;
+pub mod health;
+pub mod host_loop;
+pub mod leader_loop;
+pub mod lost_writes;
+mod machine;
+pub mod nodes;
+pub(crate) mod observe;
+pub mod own_files;
+pub mod own_steps;
+pub mod pause;
+pub mod placement_loop;
+pub(crate) mod prober;
+pub mod recorder;
+pub mod rotation;
+pub mod services;
+pub mod silence;
+pub mod takeover;
+pub(crate) mod vip_loop;
+pub mod vip_route;
+pub mod workloads;
