@@ -45,21 +45,25 @@ impl Snapshot {
         }
     }
 
+    #[must_use]
     pub fn with_pulls(mut self, pulls: Option<khactl_model::nodes::Pulls>) -> Self {
         self.common = self.common.with_pulls(pulls);
         self
     }
 
+    #[must_use]
     pub fn with_pause(mut self, until_ms: Option<i64>) -> Self {
         self.common = self.common.with_pause(until_ms);
         self
     }
 
+    #[must_use]
     pub fn with_lost(mut self, lost: Vec<khactl_model::nodes::Peer>) -> Self {
         self.common = self.common.with_lost(lost);
         self
     }
 
+    #[must_use]
     pub fn with_keys(mut self, rollout: &KeyRollout) -> Self {
         for ((name, _), own) in &mut self.nodes {
             own.earlier_keys = rollout.earlier_keys(name);

@@ -29,10 +29,6 @@ impl MemberRecord {
 }
 
 /// Raft timing in milliseconds.
-#[expect(
-    clippy::struct_field_names,
-    reason = "the names are keys of `member.json`"
-)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RaftTiming {

@@ -79,6 +79,11 @@ fn headline(overview: &Overview) -> String {
             timestamp::show(until_ms),
             overview.actor
         ),
+        None if overview.awaits_feature_level => {
+            "the automation is paused until khad has raised the feature level; \
+             `khactl status` shows what that waits for"
+                .to_owned()
+        }
         None => format!("the automation is active on {}", members(HostState::ACTIVE)),
     }
 }

@@ -10,6 +10,9 @@ use crate::event::Event;
 pub struct Overview {
     /// When the pause ends on the answering host, in milliseconds since the Unix epoch.
     pub paused_until_ms: Option<i64>,
+    /// The automation is paused until khad has raised the cluster to the base feature level.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_feature_level: bool,
     /// Who last paused or resumed the automation.
     pub actor: String,
     /// Whether the cluster state has that command.

@@ -29,7 +29,9 @@ pub fn hosts_below(status: &ClusterStatus, level: u32) -> Vec<String> {
 pub fn steps_to(status: &ClusterStatus, level: u32) -> String {
     match hosts_below(status, level).as_slice() {
         [] if level <= BASE_LEVEL => {
-            "wait: khad raises the level by itself, after any restore that is running".to_owned()
+            "wait: once an upgraded member leads and no restore is running, khad raises the level \
+             by itself; or run `khactl upgrade features` on a member that runs 0.7.0"
+                .to_owned()
         }
         hosts if level <= BASE_LEVEL => format!(
             "upgrade and start khad on {}, or remove a permanently lost host with \
