@@ -113,6 +113,7 @@ fn overview(member: &Member, answers: Vec<Answer>) -> Overview {
     }
     Overview {
         paused_until_ms,
+        awaits_feature_level: state.is_below_base_level(),
         actor: member.automation.newest().actor,
         replicated: member.is_pause_replicated(),
         actions: ActionState::all(&member.policy()),

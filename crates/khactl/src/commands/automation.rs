@@ -206,6 +206,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_automation_is_not_called_active_before_the_raise() {
+        let overview = Overview {
+            awaits_feature_level: true,
+            ..Overview::default()
+        };
+        assert!(headline(&overview).contains("paused until khad has raised"));
+    }
+
+    #[test]
     fn a_partial_pause_names_every_host_that_may_still_act() {
         let held = HeldBack {
             action: "move-vip".into(),

@@ -3,7 +3,7 @@
 use khactl_model::command::{Command, KeyCommand, OperationKind};
 use khactl_model::manifests::ManifestCommand;
 use khactl_model::spec::required_level;
-use khactl_model::state::{BATCH_LEVEL, PEOPLE_LEVEL, Role, SUPPORTED_LEVEL};
+use khactl_model::state::{BASE_LEVEL, BATCH_LEVEL, PEOPLE_LEVEL, Role, SUPPORTED_LEVEL};
 
 /// Something that agents below a level cannot read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +76,10 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
         }
         Command::StepRestore { .. } | Command::RecordOrigin { .. } => level_1("restoring a backup"),
         Command::CreateCluster(create) => Some(spec_requirement(&create.spec_yaml)),
+        // A rollback restores stored values, and must work while a lost member blocks the raise.
+        Command::ChangeArguments { yaml, why, .. } if !why.is_empty() => {
+            Some(spec_requirement(yaml)).filter(|required| required.level > BASE_LEVEL)
+        }
         Command::SetSpec { yaml, .. } | Command::ChangeArguments { yaml, .. } => {
             Some(spec_requirement(yaml))
         }
@@ -108,14 +112,12 @@ fn operation_requirement(kind: OperationKind, entry_level: u32) -> Option<Requir
 /// The level that a stored spec requires. It checks the text, because a newer agent may forward
 /// fields that this one lacks.
 pub fn spec_requirement(yaml: &str) -> Requirement {
-    /// Fields declare their level only above this one.
-    const LOWEST: u32 = 6;
     let Ok(document) = serde_saphyr::from_str(yaml) else {
         return Requirement::new(SUPPORTED_LEVEL, "a spec that is not YAML");
     };
     match required_level(&document) {
         Some((level, feature)) => Requirement::new(level, feature),
-        None => Requirement::new(LOWEST, "changing the spec"),
+        None => Requirement::new(BASE_LEVEL, "changing the spec"),
     }
 }
 
@@ -134,6 +136,22 @@ mod tests {
             LEVEL_6
         );
         assert_eq!(spec_requirement(LEVEL_6).level, 6);
+    }
+
+    #[test]
+    fn only_a_rollback_changes_arguments_below_the_base_level() {
+        let level = |yaml: &str, why: &str| {
+            let change = Command::ChangeArguments {
+                based_on: 1,
+                yaml: yaml.to_owned(),
+                why: why.to_owned(),
+            };
+            requirement(&change).map(|required| required.level)
+        };
+        assert_eq!(level(LEVEL_6, ""), Some(BASE_LEVEL));
+        assert_eq!(level(LEVEL_6, "etcd exited"), None);
+        let newer = "spec: {security: {podSecurity: true}}";
+        assert_eq!(level(newer, "etcd exited"), Some(7));
     }
 
     #[test]
