@@ -14,10 +14,6 @@ const START_DELAY_S: u32 = 3;
 
 #[test]
 fn a_slow_replacement_of_khavip_waits_for_the_end_of_a_pause_and_fences_no_controller() {
-    if Version::Current.number() == Version::V0_7.number() {
-        eprintln!("skipped: khad replaces only a khavip with another version number");
-        return;
-    }
     let mixed = MixedCluster::boot("e2eslowvip", HOSTS, Version::V0_7);
     let cluster = &mixed.cluster;
     cluster.form(&cluster.spec());
