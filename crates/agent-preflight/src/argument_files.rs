@@ -40,7 +40,11 @@ pub(crate) struct Survey {
 impl Survey {
     /// Has each host inspect the `files` that its role uses. If an encryption config is among
     /// them, every host must respond, including witnesses and hosts being removed.
-    pub(crate) async fn of(cluster: &Cluster, state: &ClusterState, files: &BTreeSet<FileUse>) -> Self {
+    pub(crate) async fn of(
+        cluster: &Cluster,
+        state: &ClusterState,
+        files: &BTreeSet<FileUse>,
+    ) -> Self {
         let mut files = files.clone();
         files.retain(|file| !spec_files::is_managed(file));
         let files = &files;

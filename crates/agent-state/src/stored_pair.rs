@@ -20,7 +20,10 @@ impl StoredPair {
     ///
     /// # Errors
     /// `read` fails for one of the two files.
-    pub(crate) fn read<E>(name: &str, mut read: impl FnMut(&str) -> Result<String, E>) -> Result<Self, E> {
+    pub(crate) fn read<E>(
+        name: &str,
+        mut read: impl FnMut(&str) -> Result<String, E>,
+    ) -> Result<Self, E> {
         let file = format!("{name}.crt");
         // The key is read second, so it is never older than the certificate.
         let certificate = read(&file)?;
