@@ -14,7 +14,7 @@ khactl_hosts:
     # One call by ssh for a task instead of five. Leave it out where sudo insists on a terminal.
     ansible_pipelining: true
     # On the machine that runs Ansible; without it the hosts must have khactl installed already.
-    khactl_package: /srv/khactl/khactl_0.7.0_amd64.deb
+    khactl_package: /srv/khactl/khactl_0.8.0_amd64.deb
     khactl_cluster_name: prod
     khactl_vip_addresses:
       - 10.77.0.100/24

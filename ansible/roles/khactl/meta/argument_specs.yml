@@ -167,7 +167,7 @@ argument_specs:
       khactl_package_name: &package_name
         type: str
         default: ""
-        description: The package's name in the hosts' apt or dnf repositories. An upgrade requires a version, such as khactl=0.7.0.
+        description: The package's name in the hosts' apt or dnf repositories. An upgrade requires a version, such as khactl=0.8.0.
       khactl_firewalld_zone:
         type: str
         default: ""

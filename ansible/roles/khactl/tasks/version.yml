@@ -20,7 +20,7 @@
   ansible.builtin.assert:
     that: khactl_version | length > 0
     fail_msg: "cannot determine the khactl version from {{ khactl_version_named }}: set khactl_package to a file with its name from `make package`,
-      such as khactl_0.7.0_amd64.deb, khactl-0.7.0-1.x86_64.rpm or khactl-0.7.0-linux-amd64.tar.gz, or set khactl_package_name to khactl=0.7.0"
+      such as khactl_0.8.0_amd64.deb, khactl-0.8.0-1.x86_64.rpm or khactl-0.8.0-linux-amd64.tar.gz, or set khactl_package_name to khactl=0.8.0"
     quiet: true
   run_once: true
   vars:
