@@ -1,5 +1,7 @@
 //! Snapshot tests of khactl's output and exit codes. The agent is a fake with canned responses, so only the command line is tested.
 
+#[path = "cli/hosts.rs"]
+mod hosts;
 #[path = "cli/lab.rs"]
 mod lab;
 #[path = "cli/terminal.rs"]
@@ -13,6 +15,7 @@ use khactl_model::command::{OperationKind, StepState};
 use khactl_model::state::{Operation, OperationState, Step};
 use khactl_model::status::{ClusterStatus, HostStatus, JournalEntry, Problem, VipStatus};
 use khactl_proto::v1::admin_server::{Admin, AdminServer};
+use khactl_proto::v1::hosts_server::HostsServer;
 use khactl_proto::v1::progress::State;
 use khactl_proto::v1::{
     AbortOperationRequest, AbortOperationResponse, ApplyConfigRequest, ApplyConfigResponse,
@@ -515,6 +518,7 @@ impl Fixture {
         runtime.spawn(
             tonic::transport::Server::builder()
                 .add_service(AdminServer::new(Fake))
+                .add_service(HostsServer::new(Fake))
                 .serve_with_incoming(UnixListenerStream::new(listener)),
         );
         Self {

@@ -135,7 +135,7 @@ mod tests {
         let silent = advice(("", None));
         assert!(silent.contains("khad on cp3 (not reporting), or remove"));
         assert!(advice(("0.6.0", Some(5))).contains("khad on cp3 (khad 0.6.0), or"));
-        assert!(advice(("0.7.0", Some(6))).starts_with("wait: khad raises"));
+        assert!(advice(("0.7.0", Some(6))).starts_with("wait: once an upgraded member leads"));
     }
 
     #[test]
