@@ -131,7 +131,8 @@ fn spec_reference_is_current() {
         "\"Change\" is what [changing the field](../operating/changing-the-spec.md) does in a \
          running cluster: `live` needs no rolling update, `rolling` restarts the affected \
          components one host at a time, `drain` drains and updates the affected nodes, and \
-         `fixed` is refused. \"Level\" is the \
+         `fixed` is refused. Some changes of `spec.nodes` are refused too, such as one of \
+         `network`. \"Level\" is the \
          [feature level](../operating/upgrade-notes.md#feature-levels) that a field requires, if \
          it is above 6. Where either is empty, that of the field's section applies.\n",
     ));

@@ -231,6 +231,20 @@ fn schema_limits_and_enums_match_the_parser() {
 
 const RECIPIENT: &str = "age1gpvcd93nejcaet4a84s5s7w2smrpmg67qkngxjjhjya22zan0djsnt094t";
 
+/// `Change::declared` does not look into the entries of maps and lists.
+#[test]
+fn no_entry_of_a_map_or_a_list_declares_a_restart_or_a_refusal() {
+    let schema = json_schema();
+    let mut fields = SpecField::root(&schema).all_with_entries();
+    fields.retain(|field| field.path.iter().any(|key| key == ENTRY || key == ITEM));
+    fields.retain(|field| field.schema["x-change"].is_string());
+    assert!(!fields.is_empty());
+    for field in fields {
+        let change = &field.schema["x-change"];
+        assert!(change == "live" || change == "drain", "{}", field.name());
+    }
+}
+
 #[test]
 fn schema_defaults_match_the_parser() {
     let schema = json_schema();
