@@ -147,7 +147,7 @@ fn a_database_that_is_still_being_copied_is_progress_also_for_a_new_leader() {
 #[test]
 fn a_large_database_gets_time_to_open() {
     let seconds = run(&mut restoring(8_000), 2_000, |report, _| {
-        learners_fail(report)
+        learners_fail(report);
     });
     assert!((620..700).contains(&seconds), "{seconds} s");
 }
