@@ -108,8 +108,8 @@ async fn a_request_is_sent_as_it_was_given() {
 #[tokio::test]
 async fn a_connection_is_reused_until_it_fails_and_no_write_is_repeated() {
     let ok = || answer(200, "{}");
-    let last = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n<close>";
-    let answers = [ok(), answer(429, ""), CLOSE.into(), last.into(), ok()];
+    let closing = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n<close>";
+    let answers = [ok(), answer(429, ""), CLOSE.into(), closing.into(), ok()];
     let (api, requests) = start(answers.into()).await;
     api.try_write().await.unwrap();
     assert_eq!(api.try_write().await.unwrap_err().code(), Some(429));
