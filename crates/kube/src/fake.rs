@@ -70,6 +70,10 @@ pub(crate) fn start() -> (Api, Arc<Mutex<Server>>) {
 }
 
 /// A client of a server that answers each request with a status and an object.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the server ends with the test's runtime"
+)]
 pub(crate) fn serve(
     answer: impl Fn(&http::request::Parts, Value) -> (u16, Value) + Clone + Send + 'static,
 ) -> Api {

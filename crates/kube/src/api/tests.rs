@@ -49,6 +49,10 @@ async fn listen(name: &str) -> (TcpListener, TlsAcceptor, String) {
 }
 
 /// Sends the answers in order, on one connection at a time.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the server ends with the test's runtime"
+)]
 async fn start(answers: Vec<String>) -> (Api, Requests) {
     let (listener, acceptor, kubeconfig) = listen("127.0.0.1").await;
     let requests = Requests::default();
