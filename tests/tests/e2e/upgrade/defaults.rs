@@ -140,7 +140,14 @@ fn the_defaults_come_only_with_their_command(mixed: &MixedCluster) {
         let lacking = result["lacking"].as_array().unwrap().iter();
         lacking.map(|it| it["name"].clone()).collect::<Value>()
     };
-    assert_eq!(lacking_after(&["--dry-run"]), lacking_after(&[]));
+    let lacking = lacking_after(&[]);
+    assert_eq!(lacking_after(&["--dry-run"]), lacking);
+    // Each default takes a rolling update, and the time limit of one command does not cover all.
+    let names = lacking.as_array().unwrap().iter().filter_map(Value::as_str);
+    for name in names.filter(|name| *name != "encryptSecrets").skip(3) {
+        let remaining = lacking_after(&[name, "--yes"]);
+        assert!(!remaining.as_array().unwrap().contains(&json!(name)));
+    }
     assert_eq!(lacking_after(&["--yes"]), json!(["encryptSecrets"]));
     cluster
         .khactl("cp2", &["config", "defaults", "encryptSecrets"])
