@@ -28,7 +28,7 @@ pub const CONTEXT: &str = "rotate keys";
 const DISCARDED: &str = "the key of the pending signing request was deleted, because a former host \
                          has had it; run `khactl certs csr kubernetes` again";
 
-/// Rotates the named keys, or follows their rotation. See [`stages`].
+/// Rotates the named keys, or follows their rotation. See `stages`.
 ///
 /// # Errors
 /// It is refused, has failed or was aborted.
