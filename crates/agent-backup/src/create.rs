@@ -31,7 +31,7 @@ const CHUNKS_QUEUED: usize = 128;
 pub struct CreatedArchive<W> {
     pub out: W,
     pub manifest: Manifest,
-    /// See [`Contents::inputs`].
+    /// See `Contents::inputs`.
     pub inputs: String,
     pub warnings: Vec<String>,
 }

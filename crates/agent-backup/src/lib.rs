@@ -91,7 +91,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     }
 }
 
-/// A client of the cluster's etcd, for sizes and positions. Data for a backup comes from [`create::trusted_etcd`].
+/// A client of the cluster's etcd, for sizes and positions. Data for a backup comes from `create::trusted_etcd`.
 ///
 /// # Errors
 /// This host has no certificate for it yet.

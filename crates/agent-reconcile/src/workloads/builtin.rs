@@ -174,7 +174,7 @@ fn awaited_images(member: &Member, spec: &ClusterSpec, mut found: Found) -> Opti
     lacking_images(spec, &state, &facts, &configs, time::boot_ms())
 }
 
-/// [`store`] for what `kubeadm join` needs.
+/// `store` for what `kubeadm join` needs.
 pub async fn store_kubeadm(
     cluster: &Cluster,
     actor: &str,

@@ -39,7 +39,7 @@ impl DrainTimer {
         now_ms.saturating_sub(*self.detaching_ms.get_or_insert(now_ms)) < DETACH_MS
     }
 
-    /// The refusal, once no Pod has left for [`BLOCKED_MS`].
+    /// The refusal, once no Pod has left for `BLOCKED_MS`.
     pub fn blocked(&mut self, remaining: &Remaining, now_ms: u64) -> Option<String> {
         self.unchanged
             .take_if(|(pods, _)| *pods != remaining.pods || remaining.refusal.is_none());
