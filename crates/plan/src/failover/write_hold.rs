@@ -163,7 +163,8 @@ impl Machine for WriteHold {
                 effects.push(Effect::Answer { term, is_drained });
             }
             Some(Input::Read(_)) => effects = self.release(false, cx),
-            Some(Input::Leader(known)) if known == 0 || known == leader => {
+            // On a busy host, the transfer can overtake its confirmation.
+            Some(Input::Leader(known)) if known == 0 || known == leader || !hold.is_confirmed => {
                 hold.poll_at_ms = Some(cx.now_ms + POLL_MS);
             }
             Some(Input::Leader(_)) => effects = self.release(true, cx),
@@ -201,11 +202,11 @@ impl WriteHold {
         Effect::Hold(permit)
     }
 
-    fn release(&mut self, has_moved: bool, cx: &Cx<'_>) -> Vec<Effect> {
+    fn release(&mut self, is_complete: bool, cx: &Cx<'_>) -> Vec<Effect> {
         let Some(hold) = self.hold.take() else {
             return Vec::new();
         };
-        let (term, is_complete) = (hold.planned.term, has_moved && hold.is_confirmed);
+        let term = hold.planned.term;
         self.rest = (term, cx.now_ms + REST_MS);
         let mut effects = vec![Effect::Release { term, is_complete }];
         effects.extend((!hold.is_drained).then(|| refusal(term)));

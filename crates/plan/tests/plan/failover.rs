@@ -200,6 +200,17 @@ fn a_held_move_fails_no_write_and_closes_nothing() {
 }
 
 #[test]
+fn a_transfer_that_overtakes_its_confirmation_fails_no_write() {
+    for ms in [40, 80, 120] {
+        for run in outcomes(Fault::LateConfirmation(ms), Control::None, 15) {
+            let counts = (run.new_terms, run.failed_writes, run.closings);
+            assert_eq!(counts, (1, 0, 0), "{ms} ms: {run:?}");
+            assert!(run.longest_hold_ms > ms, "{ms} ms: {run:?}");
+        }
+    }
+}
+
+#[test]
 fn nothing_is_held_under_overload_with_a_member_down_or_beside_an_older_agent() {
     for fault in [
         Fault::MoveUnderOverload,

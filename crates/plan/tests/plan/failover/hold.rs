@@ -115,12 +115,20 @@ impl World {
             });
         }
         self.after(CALL_MS, move |world| {
-            world.announce_move(planned.term);
-            for agent in world.agents.values_mut() {
-                agent.hold.task.tell(Input::Confirmed(planned));
+            if let Fault::LateConfirmation(ms) = world.fault {
+                world.after(ms, move |world| world.confirm_hold(planned));
+            } else {
+                world.confirm_hold(planned);
             }
             world.groups[ETCD].transfer(planned.leader, to);
         });
+    }
+
+    fn confirm_hold(&mut self, planned: Move) {
+        self.announce_move(planned.term);
+        for agent in self.agents.values_mut() {
+            agent.hold.task.tell(Input::Confirmed(planned));
+        }
     }
 
     pub(super) fn hold_writes(&mut self, id: u64, effect: &Effect) {

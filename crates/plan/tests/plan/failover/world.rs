@@ -49,6 +49,8 @@ pub(super) enum Fault {
     DeathDuringHold(u64, u64),
     /// The same khad hangs instead.
     HangDuringHold(u64, u64),
+    /// The confirmation of the hold arrives so long after the transfer has begun.
+    LateConfirmation(u64),
     MoveUnderOverload,
     MoveWithOlderAgent,
     MoveWithMemberDown,
@@ -318,6 +320,7 @@ impl World {
             | Fault::StallDuringHold(_)
             | Fault::DeathDuringHold(..)
             | Fault::HangDuringHold(..)
+            | Fault::LateConfirmation(_)
             | Fault::MoveUnderOverload
             | Fault::MoveWithOlderAgent
             | Fault::MoveWithMemberDown => {
