@@ -6,6 +6,8 @@ mod defaults;
 mod first_release;
 mod khavip;
 mod nodes;
+mod released_backups;
+mod workloads;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

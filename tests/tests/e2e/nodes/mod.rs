@@ -30,6 +30,7 @@ mod power;
 mod registries;
 mod restored_pods;
 pub(crate) mod trash;
+mod volume_backup;
 mod window;
 
 use std::time::Duration;
