@@ -13,7 +13,8 @@ const PAGE: &str = "docs/operating/storage.md";
 #[test]
 fn long_a_volume_that_is_lost_with_its_disk_comes_back_from_restic() {
     let cluster = &Cluster::boot_with_nodes("nodesrestic", 1, 0, &built_bundle());
-    cluster.form_from(&(cluster.spec().yaml() + &cluster.node_sections("")));
+    let sections = cluster.node_sections("controlPlane: schedulable");
+    cluster.form_from(&(cluster.spec().yaml() + &sections));
     let [backup, restore] = &page_blocks(PAGE, "Backing up volumes")[..] else {
         panic!("{PAGE} has other commands");
     };

@@ -33,6 +33,8 @@ fn the_backup_of_every_release_restores_on_a_clean_host() {
         let times = fs::read_to_string(directory.path().join("times.txt")).unwrap();
         let written = times.lines().filter_map(|line| line.split(' ').next());
         let mut written: Vec<_> = written.collect();
+        // This Secret is older than the target, so `times.txt` omits it.
+        written.extend((commit == "f91fb41").then_some("before-upgrade"));
         written.sort_unstable();
         let names = "-o=jsonpath={.items[*].metadata.name}";
         let served = cluster.kubectl_until(&["get", "secrets", names], SOON);

@@ -16,8 +16,8 @@ const ADD_ON: &str = "daemonset.apps/khactl-network-policy";
 fn a_privileged_daemon_set_a_plain_secret_and_a_dormant_policy_outlast_the_upgrade() {
     let mixed = MixedCluster::boot_with_nodes("e2eupwork7", HOSTS, 0, Version::V0_7);
     let cluster = &mixed.cluster;
-    let sections = cluster.node_sections("").replace(NO_POLICIES, "");
-    cluster.form_from(&(cluster.spec().yaml() + &sections));
+    let sections = cluster.node_sections("controlPlane: schedulable");
+    cluster.form_from(&(cluster.spec().yaml() + &sections.replace(NO_POLICIES, "")));
     deploy(cluster);
     let drivers = await_drivers(cluster);
     let writer = Writer::start(cluster);
