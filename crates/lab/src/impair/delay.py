@@ -36,6 +36,11 @@ if os.fork():
 for stream in (1, 2):
     os.dup2(os.open(os.devnull, os.O_WRONLY), stream)
 
+# A nice value has no effect against other sessions, and a relay that waits for a CPU adds so much
+# delay that the VIP's lease lapses. Not every machine permits a real-time priority.
+with contextlib.suppress(PermissionError):
+    os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+
 queue: list[tuple[float, str, bytes]] = []
 while True:
     timeout = max(0, queue[0][0] - time.monotonic()) if queue else None
