@@ -133,8 +133,9 @@ fn of_operation(id: u64, operation: &Operation) -> Vec<Event> {
     events
 }
 
-/// The event for a VIP move, with its cause and downtime. `silent_ms` is the time since the previous holder's last message. A planned
-/// handover is such a message, so the move follows it within milliseconds.
+/// The event for a VIP move, with its cause and downtime. `silent_ms` is the time since the previous holder's last message. A release is
+/// such a message, so the move follows it within milliseconds. Only the previous holder knows whether it released the VIP in a planned
+/// handover or because its lease had lapsed.
 pub fn takeover(
     at_ms: i64,
     host: &str,
@@ -175,7 +176,10 @@ pub fn takeover(
             ..moved(from)
         },
         Some(from) => Event {
-            cause: format!("{from} released the VIP in a planned handover"),
+            cause: format!(
+                "{from} released it; its {} event has the cause",
+                event::VIP_RELEASED
+            ),
             ..moved(from)
         },
     }
@@ -272,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_takeover_distinguishes_a_lost_holder_from_a_handover() {
+    fn a_takeover_distinguishes_a_lost_holder_from_one_that_released_the_vip() {
         let lost = takeover(0, "cp2", Some("cp1"), 240, 250);
         assert_eq!(
             (lost.cause.as_str(), lost.duration_ms),
@@ -280,7 +284,7 @@ mod tests {
         );
         assert_eq!(
             takeover(0, "cp2", Some("cp1"), 2, 250).cause,
-            "cp1 released the VIP in a planned handover"
+            "cp1 released it; its vip-released event has the cause"
         );
     }
 
