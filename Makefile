@@ -278,7 +278,8 @@ bench-backup: build kube package ## measure backup, restore, segment lag and kha
 bench-operations: build kube package ## measure what every routine operation costs writers and watches, with 50, 500 and 1,500 MiB in etcd (about an hour, and 20 GiB of memory)
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-operations
 
-bench-leader-changes: build kube package ## measure how long writers wait when etcd's leader is interrupted, and when its leadership is moved (ten minutes)
+bench-leader-changes: build kube package ## measure how long writers wait when etcd's leader is interrupted, and when its leadership is moved, beside 0.7.0 (twenty minutes)
+	@scripts/fetch/released 161d3b75
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench khactl-bench-leader-changes
 
 bench-nodes: build kube package ## measure a node's join, its idle agent, a Pod's watch over a lost host, and 1,000 simulated node agents

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use khactl_tests::availability::{Client, Load};
-use khactl_tests::{Availability, Cluster, MayFail, Random, now_ms};
+use khactl_tests::{Availability, Cluster, MayFail, MixedCluster, Random, Version, now_ms};
 
 const HOSTS: usize = 3;
 const DELAY_MS: u16 = 5;
@@ -27,7 +27,7 @@ struct Arguments {
     /// How often each interruption is measured, each time on a new cluster
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// The number of planned moves at each rate
+    /// The number of planned moves at each rate, in this version and in the last release
     #[arg(long, default_value_t = 30)]
     moves: usize,
 }
@@ -49,12 +49,6 @@ fn main() {
     if arguments.only != Some(Part::Interruptions) {
         moves(arguments.moves);
     }
-}
-
-fn cluster() -> Cluster {
-    let cluster = Cluster::up("benchleader", HOSTS);
-    cluster.delay_links(DELAY_MS);
-    cluster
 }
 
 /// Each member has one more writer, with a resource type to itself.
@@ -114,7 +108,8 @@ fn interruptions(rounds: usize) {
     let mut trials = BTreeMap::<_, Vec<Trial>>::new();
     for _ in 0..rounds {
         // Repeated early elections in one cluster would reach their limit.
-        let cluster = &cluster();
+        let cluster = &Cluster::up("benchleader", HOSTS);
+        cluster.delay_links(DELAY_MS);
         for is_early in [true, false] {
             cluster.apply_with(&format!("  failover: {{earlyElection: {is_early}}}\n"));
             for ms in INTERRUPTIONS_MS {
@@ -138,25 +133,38 @@ fn interruptions(rounds: usize) {
 }
 
 fn moves(count: usize) {
-    let cluster = &cluster();
+    let versions = [Version::Current, Version::V0_7];
+    let rows = versions.map(|version| moves_of(version, count)).concat();
+    println!(
+        "| Version | Writes a second | Slowest write | Without a move | Failed writes | Moves with a closing |"
+    );
+    println!("{}", rows.join("\n"));
+}
+
+/// One row for each rate. Trials with and without a move alternate, so that both meet the same noise.
+fn moves_of(version: Version, count: usize) -> Vec<String> {
+    let mixed = MixedCluster::boot("benchleader", HOSTS, version);
+    let cluster = &mixed.cluster;
+    cluster.form(&cluster.spec());
+    cluster.delay_links(DELAY_MS);
     let names = cluster.names();
-    let mut rows = Vec::new();
-    for load in [load(6, 600), load(30, 100)] {
+    let row = |load| {
         let leader = cluster.etcd_leader();
         let targets = names.iter().cycle().skip_while(|host| **host != leader);
-        let trials: Vec<Trial> = targets
-            .skip(1)
-            .take(count)
-            .map(|host| trial(cluster, load, || cluster.move_etcd_leader(host)))
-            .collect();
-        rows.push(format!(
-            "| {:.0} | {} | {:.2} | {} of {count} |",
-            mean(&trials, |it| it.writes_per_s),
-            waits(&trials),
-            mean(&trials, |it| float(it.failed)),
-            trials.iter().filter(|it| it.closings > 0).count(),
-        ));
-    }
-    println!("| Writes a second | Slowest write | Failed writes per move | Moves with a closing |");
-    println!("{}", rows.join("\n"));
+        let pair = |host: &String| {
+            let moved = trial(cluster, load, || cluster.move_etcd_leader(host));
+            (moved, trial(cluster, load, || ()))
+        };
+        let (moved, unmoved): (Vec<_>, Vec<_>) = targets.skip(1).take(count).map(pair).unzip();
+        format!(
+            "| {} | {:.0} | {} | {} | {} | {} of {count} |",
+            version.number(),
+            mean(&moved, |it| it.writes_per_s),
+            waits(&moved),
+            waits(&unmoved),
+            moved.iter().map(|it| it.failed).sum::<usize>(),
+            moved.iter().filter(|it| it.closings > 0).count(),
+        )
+    };
+    [load(6, 600), load(30, 100)].map(row).into()
 }
