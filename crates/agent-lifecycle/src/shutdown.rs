@@ -154,6 +154,7 @@ mod tests {
             .unwrap();
         let graces: Duration = STOP_ORDER.iter().map(|(_, grace)| *grace).sum();
         // `khavip hand-over` takes 7 s at the most.
-        assert!(graces + DRAIN_TIMEOUT + Duration::from_secs(7) < limit);
+        let handovers = Duration::from_secs(7) + etcd_move::BEFORE_STOP_MAX;
+        assert!(graces + DRAIN_TIMEOUT + handovers < limit);
     }
 }

@@ -22,11 +22,16 @@ use crate::{etcd_client, time};
 const TIMEOUT: Duration = Duration::from_millis(100);
 /// For the leader's status, and then for the members' agreement. No write waits yet.
 const PREPARE_MS: u64 = 700;
-/// For how long new attempts at a hold begin. The last one still ends within a host's shutdown.
+/// For how long new attempts at a hold begin.
 const ATTEMPTS_MS: u64 = 7_000;
 const RETRY_MS: u64 = 150;
 /// After this time, a leader that is being stopped is left to hand over by itself.
 const BEFORE_STOP_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The longest that [`before_stop`] takes: the attempts, the last one's steps, and the handover.
+pub const BEFORE_STOP_MAX: Duration =
+    Duration::from_millis(ATTEMPTS_MS + 2 * PREPARE_MS + DRAIN_MS)
+        .saturating_add(BEFORE_STOP_TIMEOUT)
+        .saturating_add(TIMEOUT);
 
 /// Has the etcd member `leader_id`, which `client` calls, hand over to the member `successor_id`.
 ///
@@ -77,7 +82,12 @@ async fn hand_over(member: &Member, own: &Host) -> Option<()> {
 async fn hold_all(member: &Member, client: &EtcdClient) -> Option<Move> {
     let until_ms = time::boot_ms() + ATTEMPTS_MS;
     while time::boot_ms() < until_ms {
-        let planned = next_move(member, client).await?;
+        let limit = Duration::from_millis(PREPARE_MS);
+        let Ok(planned) = timeout(limit, next_move(member, client)).await else {
+            // The leader is busy too.
+            continue;
+        };
+        let planned = planned?;
         let wait_ms = match ask_all(member, planned, HoldStep::Prepare, PREPARE_MS).await {
             HoldAnswer::Refuses => return None,
             HoldAnswer::Busy => RETRY_MS,
@@ -97,8 +107,7 @@ async fn next_move(member: &Member, client: &EtcdClient) -> Option<Move> {
     if !may_ask(&member.cluster.state(), &member.health.current()) {
         return None;
     }
-    let status = timeout(Duration::from_millis(PREPARE_MS), client.status());
-    let status = status.await.ok()?.ok()?;
+    let status = client.status().await.ok()?;
     let (term, leader) = (status.term, status.leader);
     (leader == status.member_id).then_some(Move { term, leader })
 }
