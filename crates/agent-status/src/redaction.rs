@@ -4,6 +4,7 @@ use std::sync::{Arc, PoisonError};
 
 use khactl_agent_state::manifests;
 use khactl_agent_state::member::Member;
+use khactl_kube::manifest::for_each_object;
 use khactl_model::spec::FILE_SECRET;
 use khactl_plan::redact::Redactor;
 
@@ -33,11 +34,11 @@ fn cached_or_built(member: &Member) -> Arc<Redactor> {
                 redactor.add_file(&String::from_utf8_lossy(&content));
             }
         }
-        let objects = sets.iter().filter_map(|(name, set)| {
-            khactl_kube::manifest::unpack(manifests::open(&member.cluster, name, set).ok()?).ok()
-        });
-        for object in objects.flatten() {
-            redactor.add_object(object);
+        for (name, set) in sets {
+            if let Ok(package) = manifests::open(&member.cluster, name, set) {
+                // What cannot be read has not been applied either, so no log quotes it.
+                let _ = for_each_object(package, |object| redactor.add_object(object));
+            }
         }
         *cached = (revisions, Arc::new(redactor));
     }

@@ -27,7 +27,8 @@ pub use emit::to_yaml;
 pub use hook::{SkippedHook, skipped_hook};
 pub use object::Object;
 pub(crate) use package::Lines;
-pub use package::{Package, PackageError, unpack};
+use package::PLAIN_BYTES_MAX;
+pub use package::{Package, PackageError, for_each_object, unpack};
 pub(crate) use yaml::single_document;
 
 /// What is wrong with a manifest. It never quotes a value, which might be a secret.
@@ -52,6 +53,8 @@ pub struct Collector {
     namespace: Option<String>,
     /// Each with its file and line.
     objects: Vec<(Object, String, usize)>,
+    /// Their size as JSON.
+    plain_bytes: usize,
     skipped_hooks: Vec<SkippedHook>,
     warnings: Vec<ManifestError>,
     errors: Vec<ManifestError>,
@@ -80,6 +83,9 @@ impl Collector {
 
     /// Reads YAML or JSON as kubectl does.
     pub fn read(&mut self, file: &str, bytes: &[u8]) {
+        if self.is_full() {
+            return;
+        }
         let (earlier_errors, mut suspect_line) = (self.errors.len(), None);
         let read = decode(bytes).and_then(|text| {
             suspect_line = text.lines().position(has_no_break_space_at_key);
@@ -152,11 +158,18 @@ impl Collector {
         }
         for object in object::flatten(document, &mut self.skipped_hooks) {
             match object {
-                Ok(object) => self.objects.push((object, file.to_owned(), line)),
+                Ok(object) => {
+                    self.plain_bytes += object.json.len();
+                    self.objects.push((object, file.to_owned(), line));
+                }
                 Err(message) => self.add_error(file, line, message),
             }
         }
-        if self.is_full() {
+        if self.plain_bytes > PLAIN_BYTES_MAX {
+            let mib = PLAIN_BYTES_MAX >> 20;
+            let message = format!("the objects exceed the {mib} MiB that a set may have");
+            self.add_error(file, line, message);
+        } else if self.is_full() {
             let message = format!(
                 "the input has more than {ENTRIES_MAX} objects, and a set may have {OBJECTS_MAX}"
             );
@@ -166,6 +179,7 @@ impl Collector {
 
     fn is_full(&self) -> bool {
         self.objects.len() + self.skipped_hooks.len() + self.errors.len() > ENTRIES_MAX
+            || self.plain_bytes > PLAIN_BYTES_MAX
     }
 
     fn add_error(&mut self, file: &str, line: usize, message: String) {

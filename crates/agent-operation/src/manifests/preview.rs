@@ -4,7 +4,7 @@ use khactl_agent_pki::api_client::api;
 use khactl_agent_state::error::AgentError;
 use khactl_agent_state::member::Member;
 use khactl_errors::codes;
-use khactl_kube::manifest::{Package, diff};
+use khactl_kube::manifest::Package;
 use khactl_kube::reconcile::preview::{ObjectPreview, preview};
 use khactl_model::command::{Command, Entry};
 use khactl_model::manifests::{Activate, ManifestCommand};
@@ -23,7 +23,7 @@ pub async fn run(
     member: &Member,
     request: v1::PreviewManifestsRequest,
 ) -> Result<Vec<v1::PreviewManifestsResponse>, AgentError> {
-    let (name, with_diff) = (request.name, request.diff);
+    let name = request.name;
     check_name(CONTEXT, &name)?;
     let package = if request.objects.is_empty() {
         find(&member.cluster, CONTEXT, &name).await?;
@@ -41,6 +41,7 @@ pub async fn run(
         &name,
         &package,
         request.prune_protected,
+        request.diff,
     )
     .await;
     let found = found.map_err(|error| unavailable(&error))?;
@@ -53,15 +54,8 @@ pub async fn run(
             .is_some_and(|set| set.paused),
         change: None,
     };
-    // Comparing large definitions would hold up the runtime's thread.
-    let messages = tokio::task::spawn_blocking(move || {
-        let rest = found
-            .objects
-            .into_iter()
-            .map(|object| message(object, with_diff));
-        std::iter::once(first).chain(rest).collect::<Vec<_>>()
-    });
-    messages.await.map_err(|error| unavailable(&error))
+    let rest = found.objects.into_iter().map(message);
+    Ok(std::iter::once(first).chain(rest).collect())
 }
 
 /// Tries the entry on a copy of the state, which checks the limits and the other sets' objects.
@@ -86,20 +80,15 @@ fn check_storable(state: &ClusterState, name: &str, package: &Package) -> Result
         .map_err(|refused| AgentError::refused(CONTEXT, refused))
 }
 
-fn message(found: ObjectPreview, with_diff: bool) -> v1::PreviewManifestsResponse {
+fn message(found: ObjectPreview) -> v1::PreviewManifestsResponse {
     let mut object = found.object;
     if !found.effective_namespace.is_empty() {
         object.namespace = found.effective_namespace;
     }
-    let diff = if with_diff {
-        diff(&object, found.live, found.result)
-    } else {
-        String::new()
-    };
     v1::PreviewManifestsResponse {
         change: Some(v1::ObjectChange {
             detail: found.detail,
-            diff,
+            diff: found.diff,
             ..object_change(object, found.action.as_str())
         }),
         ..v1::PreviewManifestsResponse::default()

@@ -10,7 +10,7 @@ use super::object::{OBJECT_BYTES_MAX, Object};
 use crate::reconcile::is_protected;
 
 /// A set before compression. khad reads all of it after every change of leader.
-const PLAIN_BYTES_MAX: usize = 256 << 20;
+pub(super) const PLAIN_BYTES_MAX: usize = 256 << 20;
 /// The names of a set's objects and one chunk must fit into a log entry of 1 MiB.
 const NAMES_BYTES_MAX: usize = 600 << 10;
 /// Leaves room for the nonce and the tag of sealing.
@@ -145,13 +145,22 @@ fn rank(object: &ObjectRef) -> u8 {
 /// The objects in a package's bytes.
 pub fn unpack(compressed: Vec<u8>) -> Result<Vec<Value>, PackageError> {
     let mut objects = Vec::new();
+    for_each_object(compressed, |body| objects.push(body))?;
+    Ok(objects)
+}
+
+/// Passes the objects in a package's bytes to `take`, and holds only one at a time.
+pub fn for_each_object(
+    compressed: Vec<u8>,
+    mut take: impl FnMut(Value),
+) -> Result<(), PackageError> {
     if !compressed.is_empty() {
         let mut lines = Lines::new(compressed)?;
-        while let Some(body) = lines.object(objects.len())? {
-            objects.push(body);
+        while let Some(body) = lines.object(lines.next)? {
+            take(body);
         }
     }
-    Ok(objects)
+    Ok(())
 }
 
 /// Reads a package's objects in order, holding one at a time.

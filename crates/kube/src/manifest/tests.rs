@@ -363,3 +363,24 @@ fn endless_documents_are_not_collected() {
     assert_eq!(errors.len(), ENTRIES_MAX + 2);
     assert!(errors[ENTRIES_MAX + 1].message.contains("a set may have"));
 }
+
+#[test]
+fn reading_stops_where_the_objects_exceed_the_size_of_a_set() {
+    let map = |name: &str| {
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}).to_string()
+    };
+    let mut collector = Collector {
+        plain_bytes: PLAIN_BYTES_MAX - map("a").len(),
+        ..Collector::default()
+    };
+    for name in ["a", "b", "c"] {
+        collector.read(&format!("{name}.json"), map(name).as_bytes());
+    }
+    assert_eq!(collector.objects.len(), 2);
+    let errors = collector.finish().unwrap_err();
+    let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
+    assert_eq!(
+        errors,
+        ["b.json:1: the objects exceed the 256 MiB that a set may have"]
+    );
+}

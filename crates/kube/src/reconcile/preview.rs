@@ -11,7 +11,7 @@ use super::decide::{self, Live};
 use super::discovery::Discovery;
 use super::failure::{Class, ReconcileError};
 use super::{CREATED, Pass, SET, jobs, prune, read};
-use crate::manifest::Package;
+use crate::manifest::{Package, diff};
 use crate::{Api, ApiError};
 
 /// What would happen to an object.
@@ -53,10 +53,29 @@ pub struct ObjectPreview {
     pub action: Action,
     /// Why; empty if there is nothing to explain.
     pub detail: String,
+    /// What would change, if the caller has asked for it.
+    pub diff: String,
     /// The object now, without its status, server-set metadata and khactl's annotations. Set for update, replace and prune.
-    pub live: Option<Value>,
+    live: Option<Value>,
     /// The object afterwards, in the same form. Set for create, update and replace.
-    pub result: Option<Value>,
+    result: Option<Value>,
+}
+
+impl ObjectPreview {
+    /// Drops the two versions, which take many times the memory of their text.
+    async fn condensed(mut self, with_diff: bool) -> Result<Self, ApiError> {
+        let (live, result) = (self.live.take(), self.result.take());
+        if with_diff {
+            let mut object = self.object.clone();
+            if !self.effective_namespace.is_empty() {
+                object.namespace.clone_from(&self.effective_namespace);
+            }
+            // Comparing large definitions would hold up the runtime's thread.
+            let compared = tokio::task::spawn_blocking(move || diff(&object, live, result)).await;
+            self.diff = compared.map_err(|error| ApiError::Invalid(error.to_string()))?;
+        }
+        Ok(self)
+    }
 }
 
 /// What storing a package would do.
@@ -76,6 +95,7 @@ pub async fn preview(
     name: &str,
     package: &Package,
     prune_protected: bool,
+    with_diff: bool,
 ) -> Result<Preview, ApiError> {
     let set = ManifestSet {
         objects: package.objects.clone(),
@@ -121,13 +141,14 @@ pub async fn preview(
         if let Some(blocker) = blockers.objects.get(object) {
             found.detail.clone_from(&blocker.reason);
         }
-        objects.push(found);
+        objects.push(found.condensed(with_diff).await?);
     }
     let declared: BTreeSet<_> = set.objects.iter().map(ObjectRef::identity).collect();
     for object in [old.objects, old.retired].concat() {
         if !declared.contains(&object.identity()) {
             let outcome = retired(&pass, &mut discovery, &object).await;
-            objects.push(complete(&object, outcome, &discovery)?);
+            let found = complete(&object, outcome, &discovery)?;
+            objects.push(found.condensed(with_diff).await?);
         }
     }
     let blockers: BTreeSet<_> = blockers
@@ -147,6 +168,7 @@ fn entry(object: &ObjectRef, action: Action, detail: &str) -> ObjectPreview {
         effective_namespace: String::new(),
         action,
         detail: detail.to_owned(),
+        diff: String::new(),
         live: None,
         result: None,
     }

@@ -165,6 +165,7 @@ async fn a_preview_names_each_action_and_changes_nothing() {
         "app",
         &package,
         false,
+        true,
     )
     .await
     .unwrap();
@@ -185,5 +186,7 @@ async fn a_preview_names_each_action_and_changes_nothing() {
         ]
     );
     assert_eq!(found.objects[0].effective_namespace, "default");
+    assert_eq!(found.objects[0].diff, "");
+    assert!(found.objects[1].diff.contains("debug"));
     assert_eq!(fixture.server().objects, before);
 }
