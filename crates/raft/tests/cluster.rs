@@ -304,7 +304,11 @@ async fn leadership_passes_to_the_voter_it_is_sent_to() {
         }
     })
     .await;
-    assert!(nodes[2].raft.is_leader());
+    assert_eq!(nodes[0].raft.leader().map(|leader| leader.id), Some(3));
+    // Its first message can reach the former leader before its own status is published.
+    nodes[2]
+        .until("the third leads", |status| status.is_leader)
+        .await;
     // A new leader accepts no proposals until its first entry is committed.
     again(|| async {
         match nodes[2].raft.propose(add(2)).await {
@@ -314,7 +318,7 @@ async fn leadership_passes_to_the_voter_it_is_sent_to() {
     })
     .await;
     nodes[0]
-        .until("the third leads", |status| !status.is_leader)
+        .until("the first follows", |status| !status.is_leader)
         .await;
     let refused = nodes[0].raft.propose(add(3)).await;
     let Err(Error::NotLeader {
