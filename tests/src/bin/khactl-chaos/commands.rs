@@ -10,6 +10,7 @@ use khactl_tests::{
 use tempfile::TempDir;
 
 use crate::schedule::Command;
+use crate::undo::Deleted;
 
 /// An operation that takes longer continues without its command.
 const TIMEOUT: &str = "90s";
@@ -36,6 +37,8 @@ pub(crate) struct Started {
     pub(crate) running: Running,
     /// The revision to which it restores.
     pub(crate) restores: Option<i64>,
+    /// What it brings back.
+    pub(crate) undoes: Option<Deleted>,
 }
 
 impl<'a> Operator<'a> {
@@ -165,7 +168,7 @@ impl<'a> Operator<'a> {
     pub(crate) fn start(&self, host: &str, command: Command) -> Started {
         let (cluster, names) = (self.cluster, self.cluster.names());
         let confirmed = format!("--yes --timeout {LONG_TIMEOUT}");
-        let mut restores = None;
+        let (mut restores, mut undoes) = (None, None);
         let (verb, rest) = match command {
             Command::TransferLeader(to) => ("leader transfer", names[to].clone()),
             Command::TransferVip(to) => ("vip transfer", names[to].clone()),
@@ -207,6 +210,10 @@ impl<'a> Operator<'a> {
                 let target = cluster.lab().nodes().first().map_or(host, LabHost::name);
                 ("maintenance begin", format!("{target} --timeout {TIMEOUT}"))
             }
+            Command::Undo => (
+                "undo",
+                undoes.insert(Deleted::namespace(cluster)).arguments(),
+            ),
             Command::Restore => {
                 let revision = restores.insert(self.await_backup(host));
                 (
@@ -222,6 +229,7 @@ impl<'a> Operator<'a> {
             verb: verb.to_owned(),
             running: cluster.start(host, "khactl", &arguments),
             restores,
+            undoes,
         }
     }
 }

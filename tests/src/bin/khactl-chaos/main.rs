@@ -11,6 +11,7 @@ mod report;
 mod run;
 mod schedule;
 mod secrets;
+mod undo;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -146,9 +146,9 @@ impl<'a> Run<'a> {
                 self.start_agent(host);
             }
         }
-        let restores = command.and_then(|command| {
+        let (succeeded, restores, undoes) = command.map_or((true, None, None), |command| {
             let succeeded = self.await_command(&command.verb, command.running, round);
-            Some((command.restores?, succeeded))
+            (succeeded, command.restores, command.undoes)
         });
         self.converge(round)?;
         let summary = self.clients.take().context("no clients")?.finish();
@@ -169,7 +169,7 @@ impl<'a> Run<'a> {
                 .check("API servers without a fault that listed again", &hosts);
         }
         // A restore can commit although its command fails, and the revision shows that.
-        if let Some((revision, succeeded)) = restores
+        if let Some(revision) = restores
             && (succeeded || cluster.revision() > revision + RESTORE_GAP)
         {
             self.report.add(
@@ -181,7 +181,7 @@ impl<'a> Run<'a> {
         }
         self.report
             .check("Secrets that differ", &self.secrets.differences(cluster)?);
-        Ok(())
+        undoes.map_or(Ok(()), |deleted| deleted.check(cluster, succeeded))
     }
 
     /// The checks that need no healthy cluster.

@@ -63,6 +63,8 @@ pub(crate) enum Kind {
     Rotation,
     /// A restore in place, to a recent revision
     Restore,
+    /// A namespace is deleted, and `khactl undo` brings it back
+    Undo,
     /// `khactl reboot` and `khactl maintenance`
     Reboot,
     /// All hosts but a lagging one are lost; it recovers the cluster, and new hosts join
@@ -175,6 +177,7 @@ pub(crate) enum Command {
     UpgradeOrRollBack,
     Rotate(&'static str),
     Restore,
+    Undo,
     /// Of every member and node but the host that runs it.
     Reboot,
     BeginMaintenance(usize),
@@ -330,6 +333,8 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             Kind::Upgrade,
             Kind::Rotation,
             Kind::Restore,
+            Kind::Undo,
+            Kind::Undo,
             Kind::Reboot,
         ]);
         let runs_command =
@@ -343,6 +348,7 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
                 Command::UpgradeOrRollBack | Command::Rotate(_) => {
                     self.seconds(HEAD_START_SECONDS_MAX)
                 }
+                Command::Undo => self.seconds(GAP_SECONDS_MAX),
                 // A restore moves the files that damage and corruption look for, and a reboot stops the etcd that they use.
                 Command::Restore | Command::Reboot
                     if first.is_some_and(|kind| transient.contains(&kind)) =>
@@ -401,6 +407,7 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             | Kind::Upgrade
             | Kind::Rotation
             | Kind::Restore
+            | Kind::Undo
             | Kind::Reboot
             | Kind::Recovery
             | Kind::NodeState
@@ -450,6 +457,7 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             Kind::Upgrade => return Command::UpgradeOrRollBack,
             Kind::Rotation => return Command::Rotate(self.pick(&KEYS)),
             Kind::Restore => return Command::Restore,
+            Kind::Undo => return Command::Undo,
             Kind::Reboot => {
                 let member = Command::BeginMaintenance((self.dice)(self.hosts));
                 return self.pick(&[
