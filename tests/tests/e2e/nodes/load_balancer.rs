@@ -266,8 +266,12 @@ fn a_host_port_and_external_ips_are_reported(cluster: &Cluster) {
     }));
     cluster.create(&json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "external"},
-        "spec": {"externalIPs": [VIP], "ports": [{"port": 8002}]},
+        "spec": {"externalIPs": [VIP], "ports": [{"port": 8100}]},
     }));
+    let reserved = json!([{"op": "replace", "path": "/spec/ports/0/port", "value": RESERVED}]);
+    let patch = reserved.to_string();
+    let refused = cluster.kubectl(&["patch", "service/external", "--type=json", "-p", &patch]);
+    assert!(refused.stderr.contains("type LoadBalancer"), "{refused}");
     cluster.await_problem_about("KHA4701", "default/host-port");
     cluster.await_problem_about("KHA4704", "default/external");
     kubectl(

@@ -35,6 +35,8 @@ pub struct ReservedPorts {
     vips: Vec<IpAddr>,
     at_members: Ports,
     at_vips: Ports,
+    /// The VIP's ports for Services of the type `LoadBalancer`. With `externalIPs`, any Service could take one from its owner.
+    for_services: Ports,
     /// A member may run kube-proxy, which opens every node port on its address.
     members_have_node_ports: bool,
 }
@@ -61,6 +63,9 @@ impl ReservedPorts {
             vips: vips(spec),
             at_members: with_api(spec.control_plane.api_server.port),
             at_vips: with_api(spec.balancer.port),
+            for_services: (spec.vip.service_ports.iter())
+                .map(|number| (port(*number, "TCP"), "load balancers"))
+                .collect(),
             members_have_node_ports: nodes
                 .is_none_or(|nodes| nodes.control_plane != ControlPlaneNodes::None),
         }

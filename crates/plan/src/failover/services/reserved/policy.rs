@@ -33,8 +33,14 @@ impl ReservedPorts {
                 "on the addresses of its hosts",
             ),
             ("atVips", &self.vips, &self.at_vips, "at its VIP"),
+            (
+                "forServices",
+                &self.vips,
+                &self.for_services,
+                "at its VIP for Services of the type LoadBalancer",
+            ),
         ] {
-            if !addresses.is_empty() {
+            if !addresses.is_empty() && !ports.is_empty() {
                 let is_new = format!(
                     "variables.newAddresses.exists(a, a.matches('{}') && !(p in variables.oldPorts && a in variables.oldAddresses))",
                     pattern(addresses)
