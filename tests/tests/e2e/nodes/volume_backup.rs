@@ -31,7 +31,16 @@ fn long_a_volume_that_is_lost_with_its_disk_comes_back_from_restic() {
     claim(cluster, &path);
     let write = "umask 077; echo 42 >orders; ln -s orders latest; stat -c '%n %u %a' *";
     let written = run_pod(cluster, "writer", write);
+    // Only khactl's trash is left out, and not a user's directory of that name.
+    follow(&format!(
+        "mkdir -p {VOLUMES}/.trash {path}/.trash; touch {VOLUMES}/.trash/deleted {path}/.trash/kept"
+    ));
     follow(&backup.script);
+    let files = follow("restic ls latest");
+    assert!(
+        files.contains("kept") && !files.contains("deleted"),
+        "{files}"
+    );
 
     follow(&format!("rm -r {path}"));
     follow(&restore.script.replace("--host n1", "--host $(hostname)"));
