@@ -210,7 +210,10 @@ pub(super) async fn follow(
     Follower::new(member, progress, id, resumed)
         .steps_from(INIT_ON_RECORD)
         .await?;
-    agent.store.set_unreported(None).await
+    if progress.has_client() {
+        agent.store.set_unreported(None).await?;
+    }
+    Ok(())
 }
 
 /// A routed VIP may not be announced, and in external mode the API servers' certificates may not be valid for the VIP.

@@ -66,9 +66,13 @@ impl<'a> Progress<'a> {
         self.send(step, State::Waiting, text, false).await;
     }
 
+    pub(super) fn has_client(&self) -> bool {
+        !self.sender.lines.is_closed()
+    }
+
     /// Whether a wait that began at `since` has to end. While a client with a timeout is connected, that is its decision.
     pub(super) fn has_timed_out(&self, since: Duration, now: Duration) -> bool {
-        let client_decides = self.sender.client_has_timeout && !self.sender.lines.is_closed();
+        let client_decides = self.sender.client_has_timeout && self.has_client();
         !client_decides && now >= since + STEP_TIMEOUT
     }
 

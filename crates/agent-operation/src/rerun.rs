@@ -56,6 +56,16 @@ pub(super) fn refuse_different(
     ))
 }
 
+/// Whether a request repeats this host's init, import or restore, within a day of its start.
+pub(super) fn repeats(cluster: &Cluster, requested: &Params, now_ms: i64) -> bool {
+    const DAY_MS: i64 = 24 * 60 * 60 * 1000;
+    let state = cluster.state();
+    let init = state.operation_of(OperationKind::Init, &cluster.record.host_name);
+    init.is_some_and(|(_, init)| {
+        now_ms < init.started_at_ms + DAY_MS && differences(&init.params, requested).is_empty()
+    })
+}
+
 fn differences(recorded: &Params, requested: &Params) -> Vec<String> {
     let shown = |value: &str| if value.is_empty() { "none" } else { value }.to_owned();
     let lines = requested.iter().filter_map(|(name, value)| {

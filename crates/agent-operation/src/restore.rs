@@ -69,7 +69,9 @@ pub async fn run(
                  off, keep their disks, and restore on a clean host; see docs/recovering/disaster-recovery.md".to_owned(),
         ..error
     })?;
-    if is_being_created(&member.cluster) {
+    if is_being_created(&member.cluster)
+        || clean::finished_unseen(agent, &member.cluster, request, rehearsal, &progress).await?
+    {
         return Box::pin(clean::run(
             agent, actor, request, rehearsal, guard, &progress,
         ))

@@ -73,14 +73,26 @@ fn a_cluster_without_any_setting_is_restored_from_one_surviving_disk() {
     copy(&cluster.host("cp2").data_dir(), &disk);
     cluster.await_idle("cp1");
     let source = format!("{}/built-in-backup", disk.display());
+    let first = cluster.start("cp1", "khactl", &["backup", "restore", &source, "--yes"]);
+    assert!(first.shows(LONG, |line| {
+        assert!(!line.contains("--signer"), "{line}");
+        line.contains("etcd: started")
+    }));
+    first.kill();
+    until("the restore finishes without its command", LONG, || {
+        let newest = cluster.status("cp1")?.operations.into_iter().next()?;
+        (newest.state == "done").then_some(())
+    });
+    put_and_await(cluster, "restored");
+
+    cluster.step("the interrupted command is run again, and discards nothing");
     let printed = cluster.sh("cp1", &format!("khactl backup restore {source} --yes 2>&1"));
-    assert!(!printed.contains("--signer"), "{printed}");
+    assert!(printed.contains("nothing is restored again"), "{printed}");
     cluster.assert_shop(&token);
-    cluster.assert_there(&["last"]);
+    cluster.assert_there(&["last", "restored"]);
     people::assert_admins(cluster, &["eve"]);
 
     cluster.step("the only member is reset by force alone, and keeps its backup");
-    put_and_await(cluster, "restored");
     let reset = ["reset", "--yes", "--force"];
     let refused = cluster.khactl("cp1", &reset[..2]);
     refused.refused_with(codes::RESET_HOST_NEEDED);

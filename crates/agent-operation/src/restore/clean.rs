@@ -13,6 +13,7 @@ use khactl_agent_pki::{company, notes};
 use khactl_agent_preflight::{self as preflight, argument_files};
 use khactl_agent_state::agent::Agent;
 use khactl_agent_state::cancellation;
+use khactl_agent_state::cluster::Cluster;
 use khactl_agent_state::error::AgentError;
 use khactl_agent_state::member::Member;
 use khactl_agent_state::time;
@@ -101,6 +102,29 @@ pub(super) async fn run(
     };
     progress.done(&text).await;
     Ok(())
+}
+
+/// Whether the request is the rerun of an interrupted command whose restore has finished meanwhile. A second restore would discard
+/// what clients have written since.
+pub(super) async fn finished_unseen(
+    agent: &Agent,
+    cluster: &Cluster,
+    request: &v1::RestoreRequest,
+    rehearsal: bool,
+    progress: &Progress<'_>,
+) -> Result<bool, AgentError> {
+    if !agent.store.is_unreported(OperationKind::Init).await? {
+        return Ok(false);
+    }
+    let repeats = rerun::repeats(cluster, &params(request, rehearsal).await, time::wall_ms());
+    if repeats {
+        let text = "an interrupted command began this restore, and it has finished; nothing is restored again. \
+                    To restore the backup a second time, run the command once more";
+        progress.warn(VERIFY, text).await;
+    } else {
+        agent.store.set_unreported(None).await?;
+    }
+    Ok(repeats)
 }
 
 /// What a request asks for. The cluster, the signer and the content are included only if it names them.
