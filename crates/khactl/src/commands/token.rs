@@ -108,7 +108,7 @@ async fn create(agent: &Agent, args: &TokenCreateArgs, output: Output) -> Result
         let id = &created.id;
         let _ = writeln!(
             std::io::stderr(),
-            "this token is a Kubernetes Secret: any number of nodes can join with it until {until}, or until `khactl token revoke {id}`"
+            "this token is a Kubernetes Secret: any number of nodes can join with it, under any name, until {until}, or until `khactl token revoke {id}`"
         );
     } else if output.is_live() && !whole {
         // On stderr to keep it apart from the token, and only on a terminal, because a script's log would capture the secret.
