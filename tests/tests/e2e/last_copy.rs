@@ -95,6 +95,13 @@ fn long_newer_backups_are_named_before_a_restore_and_kept_until_the_operator_dec
     cluster.form_from(&(cluster.spec().yaml() + &share.spec("")));
     cluster.await_restorable("cp1", now_ms());
     cluster.sh("cp1", &format!("rsync -a --exclude '.*' {target}/ {stale}"));
+    // A later full backup could hold the newest data.
+    let archive = share
+        .files("full")
+        .pop_last()
+        .expect("a backup")
+        .display()
+        .to_string();
     cluster.put("write-newer");
     cluster.await_restorable("cp1", now_ms());
     cluster.lose_all_hosts("cp1");
@@ -102,12 +109,6 @@ fn long_newer_backups_are_named_before_a_restore_and_kept_until_the_operator_dec
         let line = format!("backup restore {} {options}", share.reading(source));
         cluster.khactl("cp1", &line.split_whitespace().collect::<Vec<_>>())
     };
-    let archive = share
-        .files("full")
-        .pop_last()
-        .expect("a backup")
-        .display()
-        .to_string();
     for (source, warns) in [(&stale, true), (&archive, true), (&target, false)] {
         let prompt = restore(source, "");
         prompt.refused_with("KHA2520");

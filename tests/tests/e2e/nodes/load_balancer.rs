@@ -273,13 +273,19 @@ fn a_host_port_and_external_ips_are_reported(cluster: &Cluster) {
     let refused = cluster.kubectl(&["patch", "service/external", "--type=json", "-p", &patch]);
     assert!(refused.stderr.contains("type LoadBalancer"), "{refused}");
     cluster.await_problem_about("KHA4701", "default/host-port");
-    cluster.await_problem_about("KHA4704", "default/external");
+    let is_named = || {
+        let mut advisories = cluster.leaders_status()?.advisories.into_iter();
+        Some(advisories.any(|it| it.code == "KHA4704" && it.subject == "default/external"))
+    };
+    until("KHA4704 names the Service", LONG, || {
+        is_named()?.then_some(())
+    });
     kubectl(
         cluster,
         "delete pod/host-port service/external --ignore-not-found",
     );
     cluster.await_no_problem("KHA4701");
-    cluster.await_no_problem("KHA4704");
+    until("KHA4704 ends", LONG, || (!is_named()?).then_some(()));
     cluster.step("a host port and externalIPs were reported");
 }
 
