@@ -377,11 +377,8 @@ fn corrupt_the_leader(cluster: &Cluster) {
 fn long_a_silently_corrupt_member_is_never_copied() {
     let cluster = Cluster::boot("e2ecorrupt", HOSTS);
     // etcd 3.5 compares hashes at startup only once it has a Raft snapshot.
-    let etcd = "  controlPlane:\n    etcd: {extraArgs: {snapshot-count: '10'}}\n";
-    let spec = cluster.spec().yaml().replace("  controlPlane:\n", etcd);
-    cluster.form_from(&format!(
-        "{spec}    etcd: {{compareEvery: never}}\n{NO_LIMIT}"
-    ));
+    let etcd = "    etcd: {compareEvery: never, extraArgs: {snapshot-count: '10'}}\n";
+    cluster.form_from(&format!("{}{etcd}{NO_LIMIT}", cluster.spec().yaml()));
     cluster.put_canary();
     cluster.sh(
         "cp1",
