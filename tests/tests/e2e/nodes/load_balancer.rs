@@ -277,7 +277,7 @@ fn a_host_port_and_external_ips_are_reported(cluster: &Cluster) {
         let mut advisories = cluster.leaders_status()?.advisories.into_iter();
         Some(advisories.any(|it| it.code == "KHA4704" && it.subject == "default/external"))
     };
-    until("KHA4704 names the Service", LONG, || {
+    until("KHA4704 names the Service", SOON, || {
         is_named()?.then_some(())
     });
     kubectl(
@@ -285,7 +285,7 @@ fn a_host_port_and_external_ips_are_reported(cluster: &Cluster) {
         "delete pod/host-port service/external --ignore-not-found",
     );
     cluster.await_no_problem("KHA4701");
-    until("KHA4704 ends", LONG, || (!is_named()?).then_some(()));
+    until("KHA4704 ends", SOON, || (!is_named()?).then_some(()));
     cluster.step("a host port and externalIPs were reported");
 }
 
