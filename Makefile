@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build setup-test rocksdb kube node-binaries build cargo-config lab-build lab test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint audit verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-leader-changes bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 release release-test test-arm64 docs machine-test machine-test-node machine-test-recipe vagrant-test
+.PHONY: help setup setup-build setup-test rocksdb kube node-binaries build cargo-config lab-build lab test-binaries test test-e2e test-all test-bench test-build test-long test-rollout test-upgrade test-releases lint lint-rust lint-others audit verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations bench-leader-changes bench-nodes bench-routed chaos conformance fuzz soak sim package package-arm64 release release-test test-arm64 docs machine-test machine-test-node machine-test-recipe vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -18,7 +18,7 @@ ROLLOUT := (binary(e2e) and test(/^rollout::/))
 UPGRADE := (binary(e2e) and test(/^upgrade::/))
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or test(/(^|::)long_/))
 # These clusters take three to six minutes each, which CI cannot spare. `make test-long` runs them.
-BEYOND_CI := (binary(e2e) and test(/^(bundle|leave|manifests|operations|workers)::/))
+BEYOND_CI := (binary(e2e) and test(/^(bundle|impaired|leave|manifests|monitoring|operations|transfer|workers)::/))
 # These simulations try every step of every operation, or every pair of operations, and take a minute each.
 EXHAUSTIVE := (binary(plan) and test(/^(engine::(every_operation_(survives|can_be_paused)|an_abort_at_each)|conflicts::every_pair)/))
 # The only cluster of `make test`.
@@ -109,11 +109,23 @@ fix: rocksdb ## format the code, apply automatic lint fixes and regenerate docs/
 
 lint: rocksdb ## read-only checks: format, lints, workflows, dependencies, docs and their book, playbooks
 	@scripts/setup verify
-	@echo "lint: format"
+	@$(MAKE) $(SIDE_BY_SIDE) lint-rust lint-others
+
+lint-rust:
+	@echo "lint: Rust's format and lints"
 	@$(ENV); cargo fmt --all --check
-	@echo "lint: lints"
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@$(ENV); cargo clippy --locked --workspace --test '*' -- -D warnings
+	@echo "lint: dependencies"
+	@$(ENV); cargo deny --locked --log-level warn check bans licenses sources
+	@$(ENV); if compgen -G "$${CARGO_HOME:-$$HOME/.cargo}/advisory-dbs/*/crates" >/dev/null; then cargo deny --locked check --disable-fetch advisories; \
+	  else echo "lint: advisories are skipped until 'make audit' has downloaded their database"; fi
+	@$(ENV); scripts/layers
+	@echo "lint: Rust's docs"
+	@$(ENV); RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items --quiet
+
+lint-others:
+	@echo "lint: scripts, workflows and the manual"
 	@shellcheck --external-sources $(SHELLCHECKED)
 	@scripts/lint/python packaging/sbom.py packaging/licenses.py scripts/benchmarks/backup.py scripts/machine/writer.py crates/lab/src/impair/delay.py tests/src/grown/evict.py tests/bmc/simulator.py tests/storage/driver.py ansible/plugins/filter/node_settings.py $(patsubst %,ansible/tests/%_test.py,confirm context fencing join node node_settings private_spec routed) tests/conformance/*.py
 	@python3 -B tests/conformance/report_test.py --quiet
@@ -121,13 +133,6 @@ lint: rocksdb ## read-only checks: format, lints, workflows, dependencies, docs 
 	@scripts/harness/browser lint
 	@scripts/lint/monitoring
 	@scripts/lint/workflows
-	@echo "lint: dependencies"
-	@$(ENV); cargo deny --locked --log-level warn check bans licenses sources
-	@$(ENV); if compgen -G "$${CARGO_HOME:-$$HOME/.cargo}/advisory-dbs/*/crates" >/dev/null; then cargo deny --locked check --disable-fetch advisories; \
-	  else echo "lint: advisories are skipped until 'make audit' has downloaded their database"; fi
-	@$(ENV); scripts/layers
-	@echo "lint: docs"
-	@$(ENV); RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items --quiet
 	@scripts/build/book
 	@echo "lint: rollout"
 	@scripts/harness/ansible lint
